@@ -7,8 +7,12 @@ use prost::Message as _;
 const ROOT: &str = "../../proto";
 const STORAGE: &str = "orchestra/storage/v1/records.proto";
 const SLA: &str = "orchestra/sla/v1/sla.proto";
-const PEER: [&str; 3] =
-    ["orchestra/peer/v1/peer.proto", "orchestra/peer/v1/work.proto", "orchestra/peer/v1/partner.proto"];
+const PEER: [&str; 4] = [
+    "orchestra/peer/v1/peer.proto",
+    "orchestra/peer/v1/work.proto",
+    "orchestra/peer/v1/partner.proto",
+    "orchestra/peer/v1/world.proto",
+];
 const API: [&str; 4] = [
     "orchestra/v1/sessions.proto",
     "orchestra/v1/workers.proto",

@@ -35,9 +35,9 @@ definitions:
       retry: {$ref: "#/definitions/retry", description: The retry policy of every step that has none of its own.}
       durability:
         enum: [local, geo]
-        default: local
         description: >-
-          `geo` lets sessions survive the loss of a region, and makes each step wait for another region.
+          `geo` lets sessions survive the loss of a region, and makes each step wait for another region. It is the
+          default where there are a standby and a witness. A takeover can lose up to 30 seconds of a `local` session.
       lock:
         $ref: "#/definitions/lock"
         description: The lock that each session takes. The `lock_key` of a start replaces all of it.
@@ -157,8 +157,7 @@ definitions:
   lock:
     description: >-
       Sessions of a tenant with the same key run one at a time, or `limit` at a time. Scheduled sessions take the lock
-      too. Routers start such sessions in the home region, so set `home` if starts also name the same key as their
-      `lock_key`.
+      too. Routers start such sessions in the region that first used the key.
     type: object
     additionalProperties: false
     required: [key]
@@ -778,8 +777,7 @@ definitions:
     description: |-
       Runs another workflow of the tenant as a session of its own, whose output is the step's. An attempt starts exactly
       one child. It inherits the durability, the priority, the fairness key and the trace, but not the lock or other
-      labels. It counts as a session for metrics, service levels and `[capacity]`. A tree of sessions is in one shard,
-      and routers start it in the home region, because a child may use agent memory.
+      labels. It counts as a session for metrics, service levels and `[capacity]`. A tree of sessions is in one shard.
 
       With a `retry`, each further attempt starts a new child, whose effects have the idempotency keys of the first.
       There is none after a child that was canceled, or that has reached one of its limits.

@@ -272,7 +272,8 @@ class World(unittest.TestCase):
     def test_2_a_host_that_lost_its_volume_is_replaced_in_all_its_clusters(self):
         def members():
             witness = self.space.client("us-0", 7050, "ORCHESTRA_WITNESS_TOKEN")
-            return [*self.clusters_in_eu(3), await_members(witness, sorted(hosts[0] for hosts in self.hosts.values()))]
+            seats = [hosts[0] + seat for hosts in self.hosts.values() if len(hosts) == 1 for seat in ("", "/2", "/3")]
+            return [*self.clusters_in_eu(3), await_members(witness, sorted(seats + self.hosts["eu"]))]
 
         lost, before = self.hosts["eu"][0], members()
         self.space.lose_volume("eu-0")

@@ -132,7 +132,8 @@ data:
     }
     
     # Starts the node of a pod or, with WORLD, all processes of its host. HOSTS has the host of each pod, in their order.
-    # With REPLACE_LOST, it brings a node whose volume is empty or outdated back into its cluster.
+    # With REPLACE_LOST, it brings a node whose volume is empty or outdated back into its cluster. The nodes of a world do
+    # that themselves.
     volume=/var/lib/orchestra
     
     # Removes the member that had this pod's address before, if there is one. No two pods have the same name, so that
@@ -197,18 +198,6 @@ data:
         --join "$(echo "$HOSTS" | sed 's/ /:7102,/g'):7102"
     fi
     
-    if [ -n "${REPLACE_LOST:-}" ]; then
-      orchestra up "$WORLD" --host "$host" --data-dir "$volume" --print /tmp/derived >/dev/null || exit
-      for file in /tmp/derived/witness.toml /tmp/derived/sessions-*.toml; do
-        [ -e "$file" ] || continue
-        name=$(basename "$file" .toml) variable=$ADMIN_VARIABLE
-        [ "$name" != witness ] || variable=$WITNESS_VARIABLE
-        port=$(sed -n 's/^http = ".*:\([0-9]*\)"$/\1/p' "$file")
-        others=$(sed -n 's/^join = \[\(.*\)\]$/\1/p' "$file" | sed 's/:[0-9]*"//g; s/[",]//g')
-        (ORCHESTRA_TOKEN=$(printenv "$variable") && export ORCHESTRA_TOKEN \
-          && watch_node "$volume/$name" "$host:$port" "$others") >&2 &
-      done
-    fi
     exec orchestra up "$WORLD" --host "$host" --data-dir "$volume"
   "node.toml": |
     [http]
@@ -328,7 +317,7 @@ spec:
         app.kubernetes.io/instance: orchestra
         app.kubernetes.io/name: orchestra
       annotations:
-        checksum/config: cf42a93476f8349bd10a2d49db32e5b843797fd77396bf42b858fbe50388bb08
+        checksum/config: 6c3c39c35b2eca2c1a1de830ee56cf8e175d7609932a50bc7d0b80dfd42fa09e
     spec:
       serviceAccountName: "orchestra"
       terminationGracePeriodSeconds: 325

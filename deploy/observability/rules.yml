@@ -122,6 +122,14 @@ groups:
         labels: {rule: "two owners", severity: critical, action: "stop one of the two clusters, and make it a new standby"}
         annotations: {summary: "two owners: rival_owners > 0", runbook_url: "http://127.0.0.1:7100/runbooks/two-owners.md"}
       - alert: OrchestraThreshold
+        expr: "max(orchestra_recent_takeover) > 0"
+        labels: {rule: "takeover", severity: critical, action: "run orchestra regions status, and bring the lost region back"}
+        annotations: {summary: "takeover: recent_takeover > 0", runbook_url: "http://127.0.0.1:7100/runbooks/takeover.md"}
+      - alert: OrchestraThreshold
+        expr: "sum(orchestra_nodes_with_orphans) > 0"
+        labels: {rule: "orphans", severity: warning, action: "run orchestra export --orphaned at the node, and import what should continue"}
+        annotations: {summary: "orphans: nodes_with_orphans > 0", runbook_url: "http://127.0.0.1:7100/runbooks/orphans.md"}
+      - alert: OrchestraThreshold
         expr: "max(orchestra_capacity_share) > 0.799"
         labels: {rule: "capacity", severity: warning, action: "raise the limit in [capacity], or start fewer sessions"}
         annotations: {summary: "capacity: capacity_share > 0.799", runbook_url: "http://127.0.0.1:7100/runbooks/capacity.md"}

@@ -62,6 +62,9 @@ pub struct Checkpoint {
     pub version: String,
     /// Id of the cluster.
     pub cluster: String,
+    /// In a world, the id of the first cluster that held these sessions. All their copies have the same.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub origin: Option<String>,
     /// Number of the region.
     pub region: u16,
     /// Id of the database that the shared files belong to.

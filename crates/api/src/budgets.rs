@@ -18,8 +18,10 @@ pub const LIST: Endpoint<BudgetQuery, (), BudgetList> = Endpoint::new(Operation:
 
 /// Sets the budget of a tenant.
 pub const SET: Endpoint<(), SetBudgetRequest, Done> = Endpoint::new(Operation::SetBudget, |doc| {
-    doc.summary("Set what a tenant may spend in a month, in each region; what is absent stays as it is")
-        .path("tenant", tenant_schema());
+    doc.summary(
+        "Set what a tenant may spend in a month, in all regions together; what is absent stays as it is",
+    )
+    .path("tenant", tenant_schema());
 });
 
 /// Removes the budget of a tenant.
@@ -45,22 +47,25 @@ pub struct BudgetQuery {
 /// The spend and the budgets of tenants.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct BudgetList {
-    /// Sorted by tenant. A router lists each region by itself.
+    /// Sorted by tenant. A router adds up all regions, unless each has limits of its own.
     pub budgets: Vec<TenantBalance>,
-    /// At a router: the regions that take no requests, and are left out.
+    /// At a router: the regions that take no requests. Only what they last reported against a limit counts.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub missing_regions: Vec<String>,
 }
 
-/// What a tenant has spent in one region, and may spend there.
+/// What a tenant has spent, and may spend.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct TenantBalance {
     /// The tenant.
     pub tenant: String,
     /// The present month in UTC, such as `2027-01`.
     pub month: String,
-    /// What it has spent in this month.
+    /// What it has spent in this month. At a node, this includes other regions for what has a limit.
     pub spent: Spend,
+    /// At a node of a world whose limits count all regions together: the part of `spent` that is of other regions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub spent_elsewhere: Option<Spend>,
     /// What it spent in the month before.
     pub spent_last_month: Spend,
     /// Its limit of cost in millionths of a US dollar; null for none.
@@ -71,13 +76,13 @@ pub struct TenantBalance {
     pub on_exceeded: Option<String>,
     /// Whether a limit is reached.
     pub exceeded: bool,
-    /// In a list of a router: the name of the region.
+    /// At a router, if each region has limits of its own: the name of the region.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub region: Option<String>,
 }
 
 /// What was spent on models.
-#[derive(Debug, Clone, Copy, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Spend {
     /// Cost in millionths of a US dollar.
     pub cost_microusd: u64,

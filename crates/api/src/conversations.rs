@@ -64,6 +64,9 @@ pub struct ConversationPage {
     pub conversations: Vec<Conversation>,
     /// The `cursor` of the next page; null on the last page.
     pub next_cursor: Option<String>,
+    /// At a router: the regions that take no requests, and are left out.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub missing_regions: Vec<String>,
 }
 
 /// A conversation.
@@ -83,6 +86,9 @@ pub struct Conversation {
     pub updated_at: Text<Timestamp>,
     /// When it is removed, unless it goes on.
     pub expires_at: Text<Timestamp>,
+    /// In a list of a router: the name of the region that has it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub region: Option<String>,
 }
 
 impl Conversation {
@@ -97,6 +103,7 @@ impl Conversation {
             created_at: Text(row.created_at),
             updated_at: Text(row.updated_at),
             expires_at: Text(row.expires_at),
+            region: None,
         }
     }
 }

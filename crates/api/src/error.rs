@@ -88,12 +88,14 @@ pub struct ApiError {
     pub detail: String,
     /// When to retry, in milliseconds.
     pub retry_after_ms: Option<u64>,
+    /// For `wrong_region`: the region in which a name of the request lives.
+    pub lives_in: Option<ids::RegionId>,
 }
 
 impl ApiError {
     /// An error that names no time to retry.
     pub fn new(code: &'static Code, detail: impl Into<String>) -> Self {
-        Self { code, detail: detail.into(), retry_after_ms: None }
+        Self { code, detail: detail.into(), retry_after_ms: None, lives_in: None }
     }
 
     /// The request is malformed.
@@ -243,7 +245,12 @@ impl From<Refusal> for ApiError {
             Refusal::SignalsFull => {
                 Self::new(SIGNALS_FULL, "too many signals are queued that no step has received yet")
             }
-            Refusal::Stale { .. } | Refusal::WrongResolution | Refusal::WrongPosition { .. } => {
+            Refusal::NameInUse => Self::new(CONFLICT, "the name is in use"),
+            Refusal::ClaimedBy(_)
+            | Refusal::NameNotHeld
+            | Refusal::Stale { .. }
+            | Refusal::WrongResolution
+            | Refusal::WrongPosition { .. } => {
                 Self::new(UNAVAILABLE, "the state changed in the meantime; retry the request")
             }
         }

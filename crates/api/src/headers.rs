@@ -5,8 +5,6 @@ use std::time::Duration;
 /// In every response that a router forwards, and in that of its liveness check: the name of the nearest region that
 /// takes new sessions.
 pub const NEAREST: &str = "orchestra-nearest";
-/// In the response of a router to a change of all regions: the names of those that it has not reached.
-pub const MISSING_REGIONS: &str = "orchestra-missing-regions";
 /// In a gRPC call that resumes a stream of events: the hash of the last one. It is the `Last-Event-ID` of gRPC.
 pub const AFTER_HASH: &str = "orchestra-after-hash";
 /// In an error: its stable code.
@@ -14,12 +12,14 @@ pub const CODE: &str = "orchestra-code";
 
 /// In the responses of a node to a tenant that is kept within some regions: their numbers, separated by commas.
 pub const TENANT_REGIONS: &str = "orchestra-tenant-regions";
-/// In a start that a router sends to another region than the home of agent memory. A node refuses the start if the
-/// session would look for memory that is not there.
+/// In `wrong_region`: the number of the region in which a name of the request lives.
+pub const LIVES_IN: &str = "orchestra-lives-in";
+/// In a start that a router sends to another region than `home`. Where all names live there, a node refuses the start
+/// if the session would need one.
 pub const AWAY: &str = "orchestra-away";
 /// In a workflow that a router applies for a client: its revision.
 pub const REVISION: &str = "orchestra-revision";
-/// In a workflow that a router copies from another region: its revision there.
+/// In a workflow that a router of release 0.4 copies from another region: its revision there.
 pub const COPIED_REVISION: &str = "orchestra-copied-revision";
 
 /// In a request from a router: the microseconds that the client's request has taken besides the node's own work, or
@@ -58,6 +58,16 @@ pub fn nearest_key(region: &str, unique: &str) -> String {
 pub fn region_in_key(key: &[u8]) -> Option<&str> {
     let (region, _) = std::str::from_utf8(key).ok()?.strip_prefix(NEAREST_KEY_PREFIX)?.split_once('/')?;
     Some(region)
+}
+
+/// How the idempotency key begins that a router gives to a request without one. Only that router repeats it.
+pub const ROUTER_KEY_PREFIX: &str = "router-";
+
+/// Whether a router has made up this idempotency key.
+#[must_use]
+pub fn is_router_key(key: &str) -> bool {
+    let unique = key.strip_prefix(ROUTER_KEY_PREFIX).unwrap_or_default();
+    unique.len() == 32 && unique.bytes().all(|digit| digit.is_ascii_hexdigit())
 }
 
 /// In the response to `StartSessions`: the stream takes waits and batches.

@@ -101,6 +101,15 @@ pub struct Activity {
     /// Whether the node keeps changes that its cluster had acknowledged and the next owner never received.
     #[serde(default)]
     pub has_orphans: bool,
+    /// Whether a change to a token, a workflow, a tenant or a queue in this region holds in all regions.
+    #[serde(default)]
+    pub shares_state: bool,
+    /// Whether the node says in which region a lock, a conversation, a namespace or an idempotency key lives.
+    #[serde(default)]
+    pub places_names: bool,
+    /// Whether its cluster has gone on without its standbys, so that none can take over until one has caught up.
+    #[serde(default)]
+    pub alone: bool,
     /// When the region was founded, in microseconds since 1970; null if its data does not record that.
     pub founded_us: Option<u64>,
     /// When its first session started, in microseconds since 1970; null until then, and whenever `founded_us` is.
@@ -112,6 +121,16 @@ pub struct Activity {
     pub world: Option<String>,
     /// The machine in that file, such as `eu-2` for the second host of the region `eu`.
     pub machine: Option<String>,
+    /// Whether the node has yet to restart for a change of that file.
+    #[serde(default)]
+    pub awaits_restart: bool,
+    /// Whether the node is a voter of any shard, and its peers accept it.
+    pub member: Option<bool>,
+    /// Number of voters in its cluster, whether or not they run.
+    pub voters: Option<usize>,
+    /// The locations that an operator has drained.
+    #[serde(default)]
+    pub drained: Vec<String>,
 }
 
 /// Whether a node can serve requests.

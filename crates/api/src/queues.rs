@@ -86,6 +86,9 @@ pub struct Queue {
     pub waiting: u64,
     /// Number of tasks that workers are running.
     pub running: u64,
+    /// At a node, if the limit counts all regions together: the part of `running` that is of other regions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub running_elsewhere: Option<u64>,
     /// Number of workers that serve it.
     pub workers: u64,
     /// Total capacity of those workers.

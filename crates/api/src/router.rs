@@ -49,7 +49,7 @@ pub struct RegionList {
     pub regions: Vec<RegionStatus>,
     /// The response times at this router, compared with their target.
     pub latency: Option<Outcome>,
-    /// The name of the region that holds schedules, memory and locks.
+    /// The name of the region that holds the schedules.
     pub home: Option<String>,
     /// The witness, if the router knows its nodes. Its state is `owner` while it can decide.
     pub witness: Option<CopyStatus>,
@@ -111,6 +111,15 @@ pub struct CopyStatus {
     pub nodes: usize,
     /// Number of its nodes that answer.
     pub answering: usize,
+    /// Number of its voters, whether or not they run.
+    #[serde(default)]
+    pub voters: usize,
+    /// Number of its voters that are ready.
+    #[serde(default)]
+    pub working: usize,
+    /// Whether an operator has drained its location.
+    #[serde(default)]
+    pub drained: bool,
     /// The releases that they run.
     pub releases: Vec<String>,
     /// Whether one of them keeps changes that the cluster had acknowledged and the next owner never received.

@@ -140,9 +140,10 @@ pub struct Move {
     /// The same of the new owner.
     pub to: String,
     /// `handover`: an operator asked for it, and the owner agreed. `forced`: an operator did without the owner.
-    /// `failover`: the owner was silent, and the witness agreed. `unknown`: a change was completed after an
+    /// `failover`: the owner was silent, and the witness agreed. `automatic`: the owner handed over because it was
+    /// stopping, or because the sessions' own region was steady again. `unknown`: a change was completed after an
     /// interruption.
-    #[schemars(extend("enum" = ["handover", "forced", "failover", "unknown"]))]
+    #[schemars(extend("enum" = ["handover", "forced", "failover", "automatic", "unknown"]))]
     pub reason: Cow<'static, str>,
 }
 
@@ -195,12 +196,22 @@ pub struct StandbyShard {
 }
 
 /// How to take the sessions over.
-#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Promote {
     /// Take over even if the owner does not answer. What it acknowledged and no standby has received is then missing.
     #[serde(default)]
     pub force: bool,
+    /// The move is no operator's choice, so the sessions return to their own region by themselves.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub automatic: bool,
+    /// Afterwards, record that this `partner.location` is drained: it gets the sessions only on command, or if no other
+    /// can take them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub drained: Option<String>,
+    /// Afterwards, record that this `partner.location` is no longer drained.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub undrained: Option<String>,
 }
 
 /// The result of a promotion.

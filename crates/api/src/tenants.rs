@@ -32,7 +32,7 @@ pub const LIST: Endpoint<TenantQuery, (), TenantList> = Endpoint::new(Operation:
 
 /// Changes quotas.
 pub const SET: Endpoint<(), SetQuotasRequest, Done> = Endpoint::new(Operation::SetQuotas, |doc| {
-    doc.summary("Change some quotas of a tenant, in each region").path("tenant", tenant_schema());
+    doc.summary("Change some quotas of a tenant, for all regions together").path("tenant", tenant_schema());
 });
 
 /// Suspends a tenant.
@@ -70,14 +70,14 @@ pub struct TenantQuery {
 /// Tenants with their quotas.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct TenantList {
-    /// Sorted by name. A router lists each region by itself.
+    /// Sorted by name. A router adds up all regions, unless their limits or statuses are their own.
     pub tenants: Vec<TenantState>,
     /// At a router: the regions that take no requests, and are left out.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub missing_regions: Vec<String>,
 }
 
-/// A tenant in one region.
+/// A tenant.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct TenantState {
     /// Its name.
@@ -90,7 +90,7 @@ pub struct TenantState {
     pub quotas: Vec<QuotaUse>,
     /// During and after its deletion: the kinds of its data that a scan of all shards still finds.
     pub remaining: Vec<String>,
-    /// In a list of a router: the name of the region.
+    /// At a router that does not add up the regions: the name of the region.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub region: Option<String>,
 }
@@ -102,6 +102,10 @@ pub struct QuotaUse {
     pub quota: String,
     /// The amount in use; null if that is not counted, because no quota needs it.
     pub used: Option<u64>,
+    /// At a node of a world whose limits count all regions together: the part of `used` that is of other regions. They
+    /// are included only if there is a limit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub used_elsewhere: Option<u64>,
     /// The limit; null for none.
     pub limit: Option<u64>,
     /// When the use is 0 again by itself; null if only the tenant can lower it.

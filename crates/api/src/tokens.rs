@@ -19,14 +19,17 @@ use crate::{
 pub const ROLES_MAX: usize = 32;
 
 /// Creates a token.
-pub const CREATE: Endpoint<(), CreateTokenRequest, CreatedToken> =
-    Endpoint::new(Operation::CreateToken, |doc| {
+pub const CREATE: Endpoint<(), CreateTokenRequest, CreatedToken> = Endpoint::new(
+    Operation::CreateToken,
+    |doc| {
         doc.summary("Create a token, with no more rights than the caller has")
             .description(
-                "A router creates it in all regions, and a node in its own. With `sha256`, it is idempotent.",
+                "It is valid in all regions; if they have no witness, only a router does that. With `sha256`, it is \
+                 idempotent.",
             )
             .response::<CreatedToken>(201, "The token. Its secret is never shown again");
-    });
+    },
+);
 
 /// Lists tokens.
 pub const LIST: Endpoint<TokenQuery, (), TokenList> = Endpoint::new(Operation::ListTokens, |doc| {
@@ -36,7 +39,9 @@ pub const LIST: Endpoint<TokenQuery, (), TokenList> = Endpoint::new(Operation::L
 /// Revokes a token.
 pub const REVOKE: Endpoint<(), (), Done> = Endpoint::new(Operation::RevokeToken, |doc| {
     doc.summary("Revoke a token, and end its streams")
-        .description("A router revokes it in all regions, and a node in its own. The request is idempotent.")
+        .description(
+            "That holds in all regions; if they have no witness, only a router does that. It is idempotent.",
+        )
         .path("id", TokenId::schema());
 });
 
@@ -163,7 +168,7 @@ pub struct TokenQuery {
 /// Tokens, among them revoked and expired ones.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct TokenList {
-    /// Sorted by tenant, oldest first. A router lists each region by itself.
+    /// Sorted by tenant, oldest first. A router lists a token for each region if they differ about it.
     pub tokens: Vec<TokenSummary>,
     /// At a router: the regions that take no requests, and are left out.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -195,7 +200,7 @@ pub struct TokenSummary {
     pub revoked_at: Option<Text<Timestamp>>,
     /// The beginning of the last day in UTC on which it was used; null if it never was.
     pub used_on: Option<Text<Timestamp>>,
-    /// In a list of a router: the name of the region.
+    /// At a router, if the regions differ about the token: the name of the region.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub region: Option<String>,
 }

@@ -41,6 +41,9 @@ impl ApiError {
         let headers = response.headers_mut();
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
         headers.insert(crate::headers::CODE, HeaderValue::from_static(self.code.name));
+        if let Some(region) = self.lives_in {
+            headers.insert(crate::headers::LIVES_IN, HeaderValue::from(region.0));
+        }
         if let Some(ms) = self.retry_after_ms {
             let seconds = ms.div_ceil(1000).clamp(1, RETRY_AFTER_SECONDS_MAX);
             headers.insert(header::RETRY_AFTER, HeaderValue::from(seconds));
@@ -74,6 +77,9 @@ impl From<ApiError> for Status {
         let mut metadata = MetadataMap::new();
         if let Ok(name) = error.code.name.parse() {
             metadata.insert(crate::headers::CODE, name);
+        }
+        if let Some(region) = error.lives_in {
+            metadata.insert(crate::headers::LIVES_IN, region.0.into());
         }
         if let Some(Ok(seconds)) = error.retry_after_ms.map(|ms| ms.div_ceil(1000).to_string().parse()) {
             metadata.insert("retry-after", seconds);

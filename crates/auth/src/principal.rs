@@ -116,8 +116,11 @@ impl Principal {
         if self.regions.is_empty() || self.regions.contains(&region) {
             return Ok(());
         }
-        let detail =
-            format!("this is region {region}, and the tenant is kept within the regions {:?}", self.regions);
+        let detail = format!(
+            "this is region {region}, and the tenant is kept within the regions {:?}: here it can only read, cancel \
+             and delete what it has",
+            self.regions
+        );
         Err(ApiError::new(error::WRONG_REGION, detail))
     }
 }

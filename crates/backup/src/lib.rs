@@ -5,14 +5,15 @@
 //! backup uploads only those that are new since the last one. The manifest is written last: without a manifest
 //! there is no backup. While a backup is being written, `backups/<id>/begun` exists, and no files are deleted.
 //!
-//! `verified/<cluster>.json` has the result of a cluster's last scheduled verification. [`archive`] uses the same kinds
-//! of store.
+//! `verified/<series>.json` has the result of the last scheduled verification of a [series](Manifest::series).
+//! [`archive`] uses the same kinds of store.
 //!
 //! - **Invariant:** every file that a manifest names is complete in the store before the manifest is written.
 //! - **Invariant:** only what a backup has written is deleted, so a store may hold other files too.
 //! - **Not here:** how files are read from a node ([`Source`]), Raft.
 
 pub mod archive;
+mod choice;
 mod keys;
 mod layout;
 mod manifest;
@@ -28,8 +29,9 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _};
 
+pub use choice::Choice;
 pub use consensus::{Throttle, recover::Recovered};
-pub use manifest::{FORMAT, File, Manifest, PLAIN_FORMAT, Shard};
+pub use manifest::{FORMAT, File, Manifest, PLAIN_FORMAT, Shard, region_of_directory};
 pub use recover::recover;
 pub use restore::{Verified, free_bytes, restore, verify};
 pub use signature::{Signature, Signer, SigningKey};
@@ -77,6 +79,9 @@ pub enum Error {
         list_newest(.0)
     )]
     SeveralClusters(Vec<Manifest>),
+    /// No backup was named, and the newest one may be of the wrong region.
+    #[error("the store has backups of several regions; choose one with --region:{}", list_newest(.0))]
+    SeveralRegions(Vec<Manifest>),
     /// The manifest was written by a newer version.
     #[error("backup {id} has format {found}; this version supports up to {known}")]
     Newer {
@@ -133,10 +138,11 @@ fn with_root_cause(error: &object_store::Error) -> String {
     }
 }
 
-/// A line for the newest backup of each cluster.
+/// A line for the newest backup of each series.
 fn list_newest(manifests: &[Manifest]) -> String {
-    let line = |Manifest { cluster, id, created_at, .. }: &Manifest| {
-        format!("\n  cluster {cluster}: backup {id} from {created_at}")
+    let line = |manifest: &Manifest| {
+        let (Manifest { cluster, id, created_at, .. }, region) = (manifest, manifest.region_label());
+        format!("\n  cluster {cluster}: backup {id} from {created_at}, region {region}")
     };
     manifests.iter().map(line).collect()
 }
@@ -251,8 +257,8 @@ async fn write(
     Err(Error::Damaged { path, reason: "another process deletes it repeatedly".into() })
 }
 
-/// Deletes all but the newest `keep` backups of a cluster, at least one, and returns the ids of those deleted.
-/// Backups of other clusters stay: a restored cluster inherits the configuration, and thus the store, of its original.
+/// Deletes all but the newest `keep` backups of a [series](Manifest::series), at least one, and returns their ids.
+/// Other backups stay: regions may share a store, and a restored cluster inherits that of its original.
 ///
 /// Files that no backup needs any more are deleted as well. While a backup is being written they are left for the
 /// next call, because it may rely on them.
@@ -260,9 +266,9 @@ async fn write(
 /// # Errors
 ///
 /// A store operation fails.
-pub async fn keep_newest(store: &Store, cluster: &str, keep: usize) -> Result<Vec<String>, Error> {
+pub async fn keep_newest(store: &Store, series: &str, keep: usize) -> Result<Vec<String>, Error> {
     let mut manifests = store.manifests().await?;
-    manifests.retain(|manifest| manifest.cluster == cluster);
+    manifests.retain(|manifest| manifest.series() == series);
     let (old, _) = manifests.split_at(manifests.len().saturating_sub(keep.max(1)));
     if old.is_empty() {
         return Ok(Vec::new());

@@ -1,5 +1,7 @@
 //! Manifest of a backup.
 
+use std::path::Path;
+
 use serde::{Deserialize, Serialize};
 
 use crate::Signature;
@@ -22,7 +24,10 @@ pub struct Manifest {
     pub version: String,
     /// Id of the cluster.
     pub cluster: String,
-    /// Region of the node.
+    /// In a world, the id of the first cluster that held these sessions. All their copies have the same.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub origin: Option<String>,
+    /// Number of the region whose sessions it holds.
     pub region: u16,
     /// Id of the database that the shared files belong to.
     pub database: String,
@@ -71,4 +76,35 @@ impl Manifest {
     pub fn bytes(&self) -> u64 {
         self.files.iter().map(|file| file.bytes).sum()
     }
+
+    /// What the backups that replace one another have in common. In a world, it outlasts the cluster that made them.
+    #[must_use]
+    pub fn series(&self) -> &str {
+        self.origin.as_deref().unwrap_or(&self.cluster)
+    }
+
+    /// The name of its region, if its node belonged to a world.
+    #[must_use]
+    pub fn region_name(&self) -> Option<&str> {
+        let node = self.config.get("node").filter(|node| node["world"].is_string())?;
+        region_of_directory(Path::new(node["data_dir"].as_str()?))
+    }
+
+    /// The name of its region, or else the number.
+    #[must_use]
+    pub fn region_label(&self) -> String {
+        self.region_name().map_or_else(|| self.region.to_string(), str::to_owned)
+    }
+
+    /// Whether it holds the sessions of the region with this name or number.
+    #[must_use]
+    pub fn is_of_region(&self, region: &str) -> bool {
+        self.region_name() == Some(region) || region.parse() == Ok(self.region)
+    }
+}
+
+/// The region whose sessions a world keeps in a data directory of this name.
+#[must_use]
+pub fn region_of_directory(path: &Path) -> Option<&str> {
+    path.file_name()?.to_str()?.strip_prefix("sessions-")
 }

@@ -183,6 +183,7 @@ mod tests {
             created_at: String::new(),
             version: String::new(),
             cluster: "c".into(),
+            origin: None,
             region: 0,
             database: checkpoint.database,
             shards: checkpoint.shards.into_iter().map(shard).collect(),

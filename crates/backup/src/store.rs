@@ -100,27 +100,27 @@ impl Store {
         Arc::clone(&self.inner)
     }
 
-    /// The result of a cluster's last scheduled verification. One that cannot be parsed counts as none, so that the
-    /// next verification replaces it.
+    /// The result of the last scheduled verification of a series. One that cannot be parsed counts as none, so that
+    /// the next verification replaces it.
     ///
     /// # Errors
     ///
     /// A store operation fails.
-    pub async fn verification<T: DeserializeOwned>(&self, cluster: &str) -> Result<Option<T>, Error> {
-        match self.inner.get(&Key::from(verification_path(cluster))).await {
+    pub async fn verification<T: DeserializeOwned>(&self, series: &str) -> Result<Option<T>, Error> {
+        match self.inner.get(&Key::from(verification_path(series))).await {
             Ok(read) => Ok(serde_json::from_slice(&read.bytes().await?).ok()),
             Err(object_store::Error::NotFound { .. }) => Ok(None),
             Err(error) => Err(error.into()),
         }
     }
 
-    /// Records the result of a cluster's scheduled verification.
+    /// Records the result of the scheduled verification of a series.
     ///
     /// # Errors
     ///
     /// A store operation fails.
-    pub async fn set_verification(&self, cluster: &str, result: &impl Serialize) -> Result<(), Error> {
-        let path = verification_path(cluster);
+    pub async fn set_verification(&self, series: &str, result: &impl Serialize) -> Result<(), Error> {
+        let path = verification_path(series);
         let bytes = serde_json::to_vec_pretty(result)
             .map_err(|error| Error::Damaged { path: path.clone(), reason: error.to_string() })?;
         self.inner.put(&Key::from(path), bytes.into()).await?;
@@ -146,7 +146,7 @@ impl Store {
     }
 
     /// Ids of all backups, complete or not, oldest first.
-    async fn ids(&self) -> Result<Vec<String>, Error> {
+    pub(crate) async fn ids(&self) -> Result<Vec<String>, Error> {
         let listed = self.inner.list_with_delimiter(Some(&Key::from("backups"))).await?;
         let names = listed.common_prefixes.iter().filter_map(Key::filename);
         let mut ids: Vec<String> =
@@ -204,47 +204,22 @@ impl Store {
         Ok(Manifest { signature, ..manifest })
     }
 
-    /// Manifest of the newest complete backup of a cluster, or of any cluster with `None`.
+    /// Manifest of the newest complete backup of a [series](Manifest::series).
     ///
     /// # Errors
     ///
     /// A store operation fails, or the manifest cannot be read.
-    pub async fn newest(&self, cluster: Option<&str>) -> Result<Option<Manifest>, Error> {
+    pub async fn newest(&self, series: &str) -> Result<Option<Manifest>, Error> {
         let mut ids = self.ids().await?;
         while let Some(id) = ids.pop() {
             match self.manifest(&id).await {
                 // An unfinished backup.
                 Err(Error::NoBackup(_)) => {}
-                Ok(manifest) if cluster.is_some_and(|cluster| cluster != manifest.cluster) => {}
+                Ok(manifest) if manifest.series() != series => {}
                 found => return found.map(Some),
             }
         }
         Ok(None)
-    }
-
-    /// Manifest of the newest backup of a cluster, or with `None` of the only cluster that has any.
-    ///
-    /// # Errors
-    ///
-    /// There is no such backup, its manifest cannot be read, or several clusters are possible.
-    pub async fn choose(&self, cluster: Option<&str>) -> Result<Manifest, Error> {
-        let missing = || cluster.map_or_else(|| "at all".into(), |cluster| format!("of cluster {cluster}"));
-        let newest = self.newest(cluster).await?.ok_or_else(|| Error::NoBackup(missing()))?;
-        if cluster.is_some() {
-            return Ok(newest);
-        }
-        let mut clusters = vec![newest];
-        for id in self.ids().await?.iter().rev() {
-            match self.manifest(id).await {
-                Ok(manifest) if clusters.iter().all(|known| known.cluster != manifest.cluster) => {
-                    clusters.push(manifest);
-                }
-                // An older backup that cannot be restored must not be in the way of a sound one.
-                Ok(_) | Err(Error::NoBackup(_) | Error::Damaged { .. }) => {}
-                Err(error) => return Err(error),
-            }
-        }
-        if clusters.len() == 1 { Ok(clusters.remove(0)) } else { Err(Error::SeveralClusters(clusters)) }
     }
 
     /// Checksums of the shared files that are named by a manifest and present in the store, by path and length.
@@ -429,8 +404,8 @@ fn manifest_path(id: &str) -> String {
     format!("backups/{id}/{MANIFEST}")
 }
 
-fn verification_path(cluster: &str) -> String {
-    format!("verified/{cluster}.json")
+fn verification_path(series: &str) -> String {
+    format!("verified/{series}.json")
 }
 
 fn begun_path(id: &str) -> String {

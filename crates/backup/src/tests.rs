@@ -63,6 +63,7 @@ fn manifest(id: &str, files: &[(&str, bool)]) -> Manifest {
         created_at: String::new(),
         version: String::new(),
         cluster: CLUSTER.to_owned(),
+        origin: None,
         region: 0,
         database: DATABASE.to_owned(),
         shards: Vec::new(),
@@ -142,8 +143,8 @@ async fn clusters_that_share_a_store_keep_their_own_backups() {
     }
     assert_eq!(keep_newest(&store, "drill", 1).await.unwrap(), ["2"].map(backup_id));
     assert_eq!(paths(&store).await, ["backups/1/CURRENT", "backups/3/CURRENT"].map(full));
-    assert_eq!(store.newest(Some(CLUSTER)).await.unwrap().unwrap().id, backup_id("1"));
-    assert_eq!(store.newest(None).await.unwrap().unwrap().id, backup_id("3"));
+    assert_eq!(store.newest(CLUSTER).await.unwrap().unwrap().id, backup_id("1"));
+    assert_eq!(store.newest("drill").await.unwrap().unwrap().id, backup_id("3"));
 }
 
 #[tokio::test]
@@ -156,14 +157,39 @@ async fn no_backup_is_chosen_among_those_of_several_clusters() {
     };
     back_up("1", CLUSTER).await;
     back_up("2", CLUSTER).await;
-    assert_eq!(store.choose(None).await.unwrap().id, backup_id("2"));
+    assert_eq!(store.choose(Choice::default()).await.unwrap().id, backup_id("2"));
     back_up("3", "drill").await;
     std::fs::write(temp.path().join(full("backups/1/manifest.json")), "damaged").unwrap();
-    let error = store.choose(None).await.unwrap_err().to_string();
+    let error = store.choose(Choice::default()).await.unwrap_err().to_string();
     for (cluster, id) in [(CLUSTER, "2"), ("drill", "3")] {
         assert!(error.contains(&format!("cluster {cluster}: backup {}", backup_id(id))), "{error}");
-        assert_eq!(store.choose(Some(cluster)).await.unwrap().id, backup_id(id));
+        let choice = Choice { cluster: Some(cluster), region: None };
+        assert_eq!(store.choose(choice).await.unwrap().id, backup_id(id));
     }
+}
+
+#[tokio::test]
+async fn regions_that_share_a_store_keep_their_own_backups_whichever_cluster_made_them() {
+    let temp = tempfile::tempdir().unwrap();
+    let store = Store::open(temp.path().to_str().unwrap()).unwrap();
+    // The first backup of `eu` is one of release 0.4, and the second follows a takeover.
+    for (id, cluster, origin, region, name) in
+        [("1", "a", None, 1, "eu"), ("2", "b", Some("a"), 1, "eu"), ("3", "c", Some("c"), 2, "us")]
+    {
+        let config =
+            serde_json::json!({"node": {"world": "hash", "data_dir": format!("/data/sessions-{name}")}});
+        let (cluster, origin) = (cluster.to_owned(), origin.map(str::to_owned));
+        let manifest = Manifest { cluster, origin, region, config, ..manifest(id, &[]) };
+        create(&store, &Parts, manifest, &Throttle::new(1 << 30)).await.unwrap();
+    }
+    let error = store.choose(Choice::default()).await.unwrap_err().to_string();
+    assert!(error.contains("--region") && error.contains(", region eu"), "{error}");
+    let choose = async |region: &str| store.choose(Choice { cluster: None, region: Some(region) }).await;
+    for (region, id) in [("eu", "2"), ("1", "2"), ("us", "3")] {
+        assert_eq!(choose(region).await.unwrap().id, backup_id(id));
+    }
+    assert!(choose("ap").await.unwrap_err().to_string().contains("no backup of region ap"));
+    assert_eq!(keep_newest(&store, "a", 1).await.unwrap(), ["1"].map(backup_id));
 }
 
 #[tokio::test]

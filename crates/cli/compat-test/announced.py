@@ -38,6 +38,7 @@ BREAKS = (
         edits=(Edit("docs/guides/workflows.md", 'sessions events "$PAYOUT"', 'sessions events "$PAYOUT" --follow'),),
     ),
     Break("Write `--ask-approval`", findings=("flag `orchestra start --approve` is gone",)),
+    Break("Finalize, which merges the tokens", findings=("command `orchestra token sync` is gone",)),
     Break("Import `workers.proto`", findings=(" by way of orchestra/v1/tasks.proto is gone",)),
     Break("For probes, use `node_availability`", findings=("label node of orchestra_uptime_total is gone",)),
 )

@@ -184,14 +184,15 @@ pub async fn create_cluster<E: From<Error>>(
     initialize(path, (state.as_path(), ring), (identity, relation), member).await.map_err(E::from)
 }
 
-/// Makes whoever holds a shard its owner.
+/// Makes whoever holds a shard its owner, which has to claim its names again.
 fn release(db: &StateDb, shard: ShardId, applied: &Bytes) -> Result<(), storage::Error> {
-    let row = db.latest(shard).shard();
-    if row.owner == 0 && !row.degraded {
+    let before = db.latest(shard).shard();
+    let row = ShardRow { owner: 0, degraded: false, ..before.clone() }.restored(&db.latest(shard));
+    if row == before {
         return Ok(());
     }
     let mut batch = db.batch(shard);
-    batch.put(Key::Shard, Row::Shard(Box::new(ShardRow { owner: 0, degraded: false, ..row })));
+    batch.put(Key::Shard, Row::Shard(Box::new(row)));
     batch.commit(applied)
 }
 

@@ -48,7 +48,7 @@ pub use group::{
     members::{Change, ChangeError, Member, Membership},
     watchers::SessionWatch,
 };
-pub use net::Throttle;
+pub use net::{Throttle, answer_as_new};
 pub use node::{
     Error, Node, NodeOptions, ReadinessDelay, Status,
     join::{discover, discover_once, new_node_id},
@@ -56,6 +56,7 @@ pub use node::{
     observer::Observer,
     peers::{AskError, Peers},
     requests::{RequestError, has_quorum},
+    roster::{Introduced, Presence},
 };
 pub use permission::Permission;
 pub use raft::Activity;

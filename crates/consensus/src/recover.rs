@@ -242,6 +242,7 @@ fn sessions_of(command: &Command) -> Vec<SessionId> {
         Command::StartSession(start) => vec![start.session],
         Command::ResolveStep(resolve) => vec![resolve.session],
         Command::Resume(resume) => vec![resume.session],
+        Command::Named { command, .. } => sessions_of(command),
         Command::Redispatch(steps) | Command::GiveBack(steps) | Command::Suspect { steps, .. } => {
             steps.iter().map(|(session, _)| *session).collect()
         }
@@ -269,9 +270,12 @@ fn sessions_of(command: &Command) -> Vec<SessionId> {
         | Command::LimitQueue { .. }
         | Command::Token(_)
         | Command::LimitTenant { .. }
+        | Command::RecordRegionUse(_)
         | Command::ResumeTenant { .. }
         | Command::Tenant { .. }
         | Command::Tally
+        | Command::Names(_)
+        | Command::World(_)
         | Command::ClearCache { .. }
         | Command::Memory { .. }
         | Command::DeleteConversation { .. }
@@ -281,6 +285,7 @@ fn sessions_of(command: &Command) -> Vec<SessionId> {
         | Command::Audit(_)
         | Command::Ledger(_)
         | Command::SetDegraded(_)
+        | Command::SetDrained { .. }
         | Command::SetArchiving(_)
         | Command::Archived(_)
         | Command::RecordOwnership { .. }

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use consensus::Group;
 use ids::ShardId;
-use machine::{Definition, Failure, FailureClass, Key, Read as _, Row};
+use machine::{Definition, Failure, FailureClass, Key, Read as _, Row, WorkflowRow};
 use tokio::task::spawn_blocking;
 use workflow::Declared;
 
@@ -36,6 +36,10 @@ pub(crate) async fn find_workflow(job: &Job, tenant: &str, name: &str) -> Result
         while catalog.linearize().await.is_err() || !catalog.is_owned() {
             tokio::time::sleep(RETRY_PAUSE).await;
         }
+        // Nor because the definition is still on its way from the region in which it was applied.
+        while is_unfetched(catalog, tenant, name) {
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
         found = named(catalog, tenant, name)?;
     }
     let builtin = || {
@@ -62,6 +66,14 @@ fn named(catalog: &Group, tenant: &str, name: &str) -> Result<Option<(Arc<Defini
     };
     view.check().map_err(unavailable)?;
     Ok(found)
+}
+
+fn is_unfetched(catalog: &Group, tenant: &str, name: &str) -> bool {
+    let view = catalog.latest();
+    let Some(Row::Workflow(row)) = view.get(&Key::Workflow(tenant.into(), name.into())) else { return false };
+    row.definition != WorkflowRow::DELETED
+        && view.definition(row.definition).is_none()
+        && view.check().is_ok()
 }
 
 fn unavailable(error: impl std::fmt::Display) -> Failure {

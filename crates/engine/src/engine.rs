@@ -67,8 +67,7 @@ impl Engine {
         let tasks = Tasks::default();
         let draining = Arc::new(AtomicBool::new(false));
         let sweeper = tokio::spawn(definitions::sweep(group.clone(), services.sweep, services.groups.len()));
-        let resumer =
-            spend::resume_paused(group.clone(), Arc::clone(&services.groups), Arc::clone(&services.clock));
+        let resumer = spend::resume_paused(group.clone(), Arc::clone(services.workers.shares()));
         let _resumer = AbortOnDropHandle::new(tokio::spawn(resumer));
         let context = Arc::new(Context::new(group, services.clone()));
         let runner = Runner {

@@ -44,7 +44,8 @@ impl Fixture {
         group.leadership().wait_for(|role| matches!(role, Leadership::Here { .. })).await.unwrap();
         // The workers of tests send no heartbeats, and none of them reconnects.
         let timeouts = Timeouts { lease: Duration::from_hours(1), reconnect: Duration::ZERO };
-        let workers = Arc::new(Workers::start(node.peers(), [group.clone()], node.clock(), timeouts));
+        let shares = Arc::new(shares::Shares::new(&node, None));
+        let workers = Arc::new(Workers::start(node.peers(), [group.clone()], node.clock(), timeouts, shares));
         serve(&node, &workers);
         let services = Services {
             router: Arc::new(router()),
@@ -57,6 +58,7 @@ impl Fixture {
             cache: Arc::default(),
             memory: Arc::new(memory::Memory::new(1 << 20, None, None)),
             groups: Arc::new(node.groups().clone()),
+            mesh: None,
             sweep: Duration::MAX,
             files: Arc::default(),
             admission: Arc::default(),

@@ -44,7 +44,7 @@ mod timers;
 pub mod values;
 mod work;
 
-pub use admission::{Room, StepAdmission, StepGate};
+pub use admission::{MemoryCall, MemoryReply, Place, Room, StepAdmission, StepGate};
 pub use cache::{CachePolicy, RoleCachePolicy};
 pub use embedder::TenantEmbedder;
 pub use engine::Engine;
@@ -53,3 +53,4 @@ pub use guard::Guard;
 pub use recorder::{CallRecorder, TenantCalls};
 pub use services::Services;
 pub use spend::TenantAccounts;
+pub use steps::{best_that_fit, read_record};

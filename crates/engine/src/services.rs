@@ -34,6 +34,8 @@ pub struct Services {
     pub memory: Arc<memory::Memory>,
     /// The shards of the region.
     pub groups: Arc<BTreeMap<ShardId, Group>>,
+    /// The other regions, if the node knows any.
+    pub mesh: Option<Arc<mesh::Mesh>>,
     /// Interval between sweeps for unreferenced definitions.
     pub sweep: Duration,
     /// Limits the items of a map of files.

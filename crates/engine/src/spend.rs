@@ -2,19 +2,20 @@
 //!
 //! Every node has a replica of every shard, so it adds up what they have counted. To that it adds the estimates of its
 //! own calls under way. It does not know those of other nodes, and that is how far a budget can be exceeded.
+//! In a world, a call also needs room in its region's share of the budget.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use consensus::{Clock, Group};
+use consensus::Group;
 use hashbrown::HashMap;
 use ids::ShardId;
 use machine::{Command, OnExceeded, PauseReason, TenantBudget, Usage, paused_tenants, tenant_budget};
 use parking_lot::Mutex;
+use shares::{Balance, Shares};
 use tokio::{
     sync::Notify,
     time::{sleep, timeout},
 };
-use workers::{Balance, balance};
 
 use crate::bill::without;
 
@@ -99,19 +100,16 @@ pub(crate) fn budget(
 }
 
 /// Resumes the sessions of a shard whose tenant's budget no longer pauses them, whenever this node leads it.
-pub(crate) async fn resume_paused(
-    group: Group,
-    groups: Arc<BTreeMap<ShardId, Group>>,
-    clock: Arc<dyn Clock>,
-) {
+pub(crate) async fn resume_paused(group: Group, shares: Arc<Shares>) {
     loop {
         let tenants = if group.is_leader() { paused_tenants(&group.latest()) } else { Vec::new() };
         let mut pause = POLL;
         for tenant in tenants {
             // After a change to `stop`, they go on to fail.
-            let may_go_on = balance((&groups, &clock), &group, &tenant).is_ok_and(|balance| {
+            let may_go_on = shares.balance(&group, &tenant).is_ok_and(|balance| {
                 balance.is_none_or(|(budget, spent)| {
-                    budget.on_exceeded == OnExceeded::Stop || budget.exceeded_by(spent).is_none()
+                    budget.on_exceeded == OnExceeded::Stop
+                        || budget.exceeded_by(spent).is_none() && shares.knows_spend(&group, &tenant)
                 })
             });
             if may_go_on && group.propose_here(Command::ResumeTenant { tenant }).await.is_ok() {

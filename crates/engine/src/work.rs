@@ -5,7 +5,6 @@
 use std::{pin::pin, time::Duration};
 
 use ids::Timestamp;
-use machine::Durability;
 use workers::Placement;
 
 use crate::{
@@ -75,15 +74,16 @@ pub(crate) async fn run(
 /// that only compute a value have none.
 pub(crate) async fn until_durable(job: &Job) {
     let needed = |rows: &StepRows<'_>| {
-        if rows.session.durability == Durability::Local {
-            return Ok(None);
-        }
         let spec = job.context.services.specs.get(rows.definition, job.work.step.node);
-        Ok(spec.is_ok_and(|spec| spec.task.has_side_effects()).then_some(rows.session.updated_at))
+        let has_side_effects = spec.is_ok_and(|spec| spec.task.has_side_effects());
+        Ok(has_side_effects.then_some((rows.session.durability, rows.session.updated_at)))
     };
-    while job.context.group.has_copies() {
+    let group = &job.context.group;
+    while group.has_copies() {
         match job.read(needed) {
-            Ok(Some(Some(at))) if job.context.group.until_copied(at).await.may_proceed() => return,
+            Ok(Some(Some((durability, at)))) if group.until_durable(durability, at).await.may_proceed() => {
+                return;
+            }
             // Losing leadership ends the wait.
             Ok(Some(Some(_))) => tokio::time::sleep(REPROPOSE_PAUSE).await,
             Ok(None) if job.take_unreadable() => tokio::time::sleep(UNREADABLE_PAUSE).await,

@@ -123,7 +123,7 @@ impl Admission {
                 principal.require(right)?;
             }
             let is_regional = self.right.is_none_or(Right::is_regional);
-            if is_regional {
+            if is_regional && !self.operation.is_some_and(Operation::ignores_residency) {
                 principal.require_region(gateway.node.identity().region.0)?;
             }
             // Tokens belong to their tenant too, although every region has them.

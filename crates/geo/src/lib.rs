@@ -6,16 +6,18 @@
 //! - The owner acts only while the witness consents ([`Lease`]), for a limited time at once.
 //! - Once the witness has not consented for long enough, another cluster can take over. It gets the number of a new
 //!   epoch, so that nobody mistakes entries of the former owner for its own.
-//! - An entry that another cluster has applied survives the loss of the owner if there are three clusters: whoever
-//!   takes over first gets what one of the others has.
+//! - An entry that another cluster has applied survives the loss of the owner: of two standbys, whichever takes over
+//!   first gets what the other has.
+//! - An owner acknowledges without a standby only once the witness has recorded that, and refuses every takeover until
+//!   a standby has caught up ([`Standbys`]).
 //! - An owner whose clock has stood still gives up its lease before it counts another confirmation ([`PeerClock`]).
+//! - The witness also divides the limits of tenants among the regions of a world ([`Escrow`]).
 //!
 //! Nothing here reads a clock, waits, or sends anything: callers pass in what has happened, and carry out the result.
 //!
 //! - **Invariant:** two clusters never act as owner at the same time, if clocks run at the same rate within
 //!   [`Terms::margin`].
-//! - **Invariant:** of three clusters, every later owner has what another cluster had applied when the owner
-//!   acknowledged it.
+//! - **Invariant:** every later owner has what an owner has acknowledged, unless an operator forces a takeover.
 //! - **Not here:** connections, storage.
 //!
 //! Raft groups with voters in every region would need one protocol only. But every commit would take a round trip
@@ -26,9 +28,11 @@
 //! machines. They also break each rule in turn, to show that this is noticed.
 
 mod lease;
+mod shares;
 mod stall;
 mod witness;
 
 pub use lease::{Lease, Promise, Terms};
+pub use shares::{Escrow, Grant, Holding, Report, SHARE_TERMS};
 pub use stall::PeerClock;
-pub use witness::{Claim, Witness};
+pub use witness::{Claim, Standbys, Witness};

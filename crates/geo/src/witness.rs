@@ -15,17 +15,34 @@ const LOSS_MAX: Duration = Duration::from_secs(60);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Claim {
     /// To go on as owner.
-    Own,
+    Own(Standbys),
     /// To take over, because the owner is lost.
     TakeOver {
-        /// How long ago the cluster last heard from the owner, and had nearly everything. Zero if it gets what is
-        /// missing from a third cluster.
+        /// How long ago the cluster last heard from the owner, and had nearly everything. Zero if the owner has waited
+        /// for a standby.
         silent: Duration,
     },
+    /// To replace a lost owner with a backup, however old that is.
+    Restore,
     /// To give the shards to another cluster.
     HandOver {
         /// The other cluster.
         to: u128,
+    },
+}
+
+/// What an owner says about its standbys.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Standbys {
+    /// Nothing new.
+    #[default]
+    AsBefore,
+    /// It asks to acknowledge what none of them has. Then none may take over.
+    Lacking,
+    /// One has everything that the owner had when the witness told it this.
+    CaughtUp {
+        /// See [`Witness::quiet`].
+        quiet: u64,
     },
 }
 
@@ -34,13 +51,21 @@ pub enum Claim {
 pub struct Witness {
     terms: Terms,
     promise: Promise,
+    /// The last consent to go on alone, and a number that no other has.
+    alone: (Promise, u64),
 }
 
 impl Witness {
     /// Starts with a new leader, which has to assume that its predecessor has just consented.
     #[must_use]
-    pub fn new(now: Duration, terms: Terms) -> Self {
-        Self { terms, promise: Promise::new(now) }
+    pub fn new(now: Duration, terms: Terms, term: u64) -> Self {
+        Self { terms, promise: Promise::new(now), alone: (Promise::new(now), term << 32) }
+    }
+
+    /// A number for the present time in which no node has consent to go on alone; `None` while one may have it.
+    #[must_use]
+    pub fn quiet(&self, now: Duration) -> Option<u64> {
+        self.alone.0.has_expired(now, self.terms).then_some(self.alone.1)
     }
 
     /// Decides about a claim of a cluster. `epoch` is the latest that has begun as far as the cluster knows. If the
@@ -58,26 +83,44 @@ impl Witness {
         let is_owner = known.is_some_and(|known| known.owner == cluster);
         let last = known.map_or(epoch, |known| known.epoch.max(epoch));
         let (next, begun) = (Epoch(last.0 + 1), known.map_or(epoch, |known| known.begun));
+        let alone = known.and_then(|known| known.alone);
+        let (age, quiet_now) = (self.promise.age(now), self.quiet(now));
+        let mut own = |standbys| {
+            let alone = match standbys {
+                Standbys::Lacking => {
+                    self.alone = (Promise::new(now), self.alone.1 + 1);
+                    Some(cluster)
+                }
+                Standbys::CaughtUp { quiet } if quiet_now == Some(quiet) => None,
+                // A successor has got all entries, or an operator has given up on them.
+                _ => alone.filter(|alone| *alone == cluster),
+            };
+            OwnershipRow { owner: cluster, epoch, begun: epoch, alone }
+        };
         let decided = match (claim, known) {
-            (Claim::Own, None) => OwnershipRow { owner: cluster, epoch, begun: epoch },
+            (Claim::Own(standbys), None) => own(standbys),
             // Until it has begun the epoch, others may take over as if it were lost.
-            (Claim::Own, Some(known))
+            (Claim::Own(standbys), Some(known))
                 if is_owner
                     && (epoch == known.epoch || epoch > known.epoch && known.begun == known.epoch) =>
             {
-                OwnershipRow { owner: cluster, epoch, begun: epoch }
+                own(standbys)
             }
             // An operator has made it the owner.
-            (Claim::Own, Some(known)) if is_free && epoch > known.epoch => {
-                OwnershipRow { owner: cluster, epoch, begun: epoch }
-            }
+            (Claim::Own(standbys), Some(known)) if is_free && epoch > known.epoch => own(standbys),
             (Claim::TakeOver { silent }, Some(_))
-                if is_free && epoch >= begun && silent <= self.promise.age(now) + LOSS_MAX =>
+                if is_free
+                    && epoch >= begun
+                    && alone.is_none_or(|alone| alone == cluster)
+                    && silent <= age + LOSS_MAX =>
             {
-                OwnershipRow { owner: cluster, epoch: next, begun }
+                OwnershipRow { owner: cluster, epoch: next, begun, alone }
+            }
+            (Claim::Restore, Some(_)) if is_free => {
+                OwnershipRow { owner: cluster, epoch: next, begun, alone }
             }
             (Claim::HandOver { to }, Some(known)) if is_owner && epoch >= known.epoch => {
-                OwnershipRow { owner: to, epoch: next, begun }
+                OwnershipRow { owner: to, epoch: next, begun, alone }
             }
             // Repeated, as the other cluster has not begun yet.
             (Claim::HandOver { to }, Some(known))

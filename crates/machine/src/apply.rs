@@ -77,6 +77,9 @@ pub(crate) fn apply_one<T: Tables>(
             import::import(tables, now, *session, (tenant, *durability), (history, *version), effects)
         }
         Command::Token(update) => token::update(tables, now, update),
+        Command::World(update) => crate::world::update(tables, now, update),
+        Command::Named { name, command } => crate::names::named(tables, now, (name, command), effects),
+        Command::Names(update) => crate::names::update(tables, now, update),
         Command::PutChunk(put) => chunk::lifetime::put(tables, now, put),
         Command::FireTimers => timers::fire(tables, now, effects),
         // The replica's apply loop compares the digests; no row changes here.
@@ -113,11 +116,16 @@ pub(crate) fn apply_one<T: Tables>(
             crate::ownership::begin_epoch(tables, now, *owner, succession.as_deref());
             Ok(Outcome::Done)
         }
+        Command::SetDrained { location, is_drained } => {
+            crate::drained::set(tables, location, *is_drained);
+            Ok(Outcome::Done)
+        }
         Command::SetDegraded(degraded) => {
             let row = tables.shard();
             tables.put(Key::Shard, Row::Shard(Box::new(ShardRow { degraded: *degraded, ..row })));
             Ok(Outcome::Done)
         }
+        Command::RecordRegionUse(uses) => Ok(crate::region_use::record(tables, now, uses)),
         Command::RecordOwnership { of, ownership } => {
             tables.put(Key::Ownership(of.clone()), Row::Ownership(Box::new(*ownership)));
             Ok(Outcome::Done)

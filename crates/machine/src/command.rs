@@ -177,6 +177,15 @@ pub enum Command {
         /// The command; `None` if the request is carried out elsewhere and this only claims its key.
         command: Option<Box<Command>>,
     },
+    /// Applies a command if the region holds the name that it uses; since feature level 5.
+    Named {
+        /// The name, which belongs to this shard.
+        name: Box<crate::Name>,
+        /// The command.
+        command: Box<Command>,
+    },
+    /// Updates the markers or the pointers of names; since feature level 5.
+    Names(Box<crate::NameUpdate>),
     /// Fires the timers that are due.
     FireTimers,
     /// Consistency check: every replica records the digest of its rows at this position. A replica stops if its
@@ -265,6 +274,13 @@ pub enum Command {
     },
     /// Sets whether `geo` sessions go on without waiting for another cluster; since feature level 3.
     SetDegraded(bool),
+    /// Sets whether an operator has drained a location of the shard's clusters; since feature level 5.
+    SetDrained {
+        /// Where the cluster runs.
+        location: String,
+        /// Whether it is drained.
+        is_drained: bool,
+    },
     /// Records who owns the shards of other clusters, whose witness this one is; since feature level 3.
     RecordOwnership {
         /// Name of these clusters.
@@ -272,8 +288,12 @@ pub enum Command {
         /// The record.
         ownership: OwnershipRow,
     },
+    /// Records at a witness what regions use of the limits of tenants; since feature level 5.
+    RecordRegionUse(Vec<crate::RegionUse>),
     /// Changes the tokens; since feature level 4. They live in shard 0.
     Token(crate::TokenUpdate),
+    /// Changes what all regions have in common; since feature level 5. That lives in shard 0.
+    World(Box<crate::world::WorldUpdate>),
     /// Stores a chunk for the commands that will refer to it; since feature level 4. Unless a session comes to hold it,
     /// it is removed [`crate::limits::CHUNK_GRACE_MS`] after the last such command.
     PutChunk(Chunk),
@@ -291,6 +311,14 @@ pub enum Command {
 }
 
 const _: () = assert!(size_of::<Command>() <= 160, "commands are moved often; box what is large");
+
+impl Command {
+    /// The command within [`Command::Named`], or else this one.
+    #[must_use]
+    pub fn without_name(&self) -> &Self {
+        if let Self::Named { command, .. } = self { command } else { self }
+    }
+}
 
 /// An update of an alert.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -129,8 +129,8 @@ pub enum NodeKind {
 }
 
 impl NodeKind {
-    /// Whether it may use agent memory, which only the home region has. What a child uses is known only when it starts,
-    /// and then it cannot go to another region.
+    /// Whether it may use agent memory, which without `[mesh]` only the home region has. What a child uses is known
+    /// only when it starts, and then it cannot go to another region.
     #[must_use]
     pub const fn needs_home_region(&self) -> bool {
         match self {

@@ -39,6 +39,9 @@ pub enum Feature {
     FractionalDurations,
     /// The [`ledger`](crate::ledger), the charges of calls, the accounts of sessions, and loops that repair.
     Ledger,
+    /// Regions share one state and their limits, names live where they are first used, `geo` is the default
+    /// durability, and the witness records an owner that goes on alone.
+    World,
 }
 
 impl Feature {
@@ -54,7 +57,8 @@ impl Feature {
             | Self::RaisedRetries
             | Self::StoppedCalls
             | Self::FractionalDurations
-            | Self::Ledger => 5,
+            | Self::Ledger
+            | Self::World => 5,
         }
     }
 

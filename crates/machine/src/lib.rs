@@ -39,6 +39,7 @@ mod chunk;
 mod command;
 mod conversation;
 mod definition;
+mod drained;
 mod event;
 mod feature;
 mod hash;
@@ -48,11 +49,13 @@ pub mod ledger;
 pub mod limits;
 mod lineage;
 mod memory;
+mod names;
 mod origin;
 mod outcome;
 mod ownership;
 mod part;
 mod queue;
+mod region_use;
 mod report;
 mod resolution;
 mod row;
@@ -67,6 +70,7 @@ mod tally;
 mod tenant;
 mod token;
 mod waits;
+pub mod world;
 
 pub use alert::{AlertRow, AlertState};
 pub use apply::{apply, pending_effects};
@@ -92,6 +96,7 @@ pub use conversation::{
 pub use definition::{
     Backoff, Block, Case, Definition, Invalid, Node, NodeKind, OnFailure, Recover, Retry, SessionLimits, Wait,
 };
+pub use drained::drained;
 pub use event::{Event, EventData, Failure, FailureClass};
 pub use feature::{Feature, MACHINE_VERSION, MACHINE_VERSION_FIRST, MACHINE_VERSION_MIN};
 pub use hash::hash;
@@ -102,10 +107,15 @@ pub use memory::{
     namespace,
     update::{MemoryPolicy, MemoryRequest, MemoryUpdate, NewMemory, NewVector},
 };
+pub use names::{
+    Marker, NAME_IDLE_MS, Name, NameKind, NameUpdate, Pointer, Standing, directory_stamp, due_markers,
+    holds_name, read_marker, read_pointer,
+};
 pub use outcome::{Effect, Outcome, Output, Refusal, Work};
 pub use ownership::{MoveCause, OwnershipRow, Succession, Tenure, tenures};
 pub use part::Part;
 pub use queue::{QueueLimit, queue_limits};
+pub use region_use::RegionUse;
 pub use report::{CachedAnswer, Call, Charge, Pricing, Report, TokenDetails, Usage, excerpt};
 pub use resolution::{Pause, Resolution, ResolveStep, SavedResult, TaskWait};
 pub use row::{

@@ -14,7 +14,7 @@ use crate::{
     MemoryUpdate, MemoryUsageRow, NamespaceRow, NewMemory, NewVector, Outcome, Read, Refusal, Row, ShardRow,
     Tables,
     apply::{Result, check_len},
-    limits, tally,
+    limits, names, tally,
 };
 
 const HOUR_US: u64 = 3_600_000_000;
@@ -85,6 +85,7 @@ pub(crate) fn update<T: Tables>(
         }
         MemoryUpdate::Delete => {
             namespace.tables.delete(&Key::NamespaceName(tenant.into(), name.into()));
+            names::keep_version(namespace.tables, (tenant, name), namespace.row.change);
             namespace.set_timer(now, MemoryTimerKind::Deleted);
         }
     }
@@ -142,13 +143,15 @@ fn create<T: Tables>(
     let id = NamespaceId(namespaces);
     tables.put(Key::Shard, Row::Shard(Box::new(ShardRow { namespaces, ..shard })));
     tables.put(Key::NamespaceName(tenant.into(), name.into()), Row::NamespaceName(id));
+    // Above the changes of an earlier namespace with this name: versions must not repeat.
+    let by_position = shard.position.0.saturating_mul(limits::MEMORY_CHANGES_PER_POSITION);
+    let change = names::first_version(&*tables, now, (tenant, name)).unwrap_or(0).max(by_position);
     let row = NamespaceRow {
         tenant: tenant.into(),
         name: name.into(),
         created_at: now,
         policy: MemoryPolicy::default(),
-        // Above the changes of an earlier namespace with this name: versions must not repeat.
-        change: shard.position.0.saturating_mul(limits::MEMORY_CHANGES_PER_POSITION),
+        change,
         forgotten: 0,
         records: 0,
         bytes: 0,

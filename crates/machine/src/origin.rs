@@ -7,13 +7,21 @@ use alloc::boxed::Box;
 
 use ids::{SessionId, Timestamp};
 
-use crate::{Key, MACHINE_VERSION_FIRST, Read, Row, ShardRow, Tables};
+use crate::{Feature, Key, MACHINE_VERSION_FIRST, Read, Row, ShardRow, Tables};
 
 impl ShardRow {
     /// The row once a cluster has become the owner. A new or restored shard begins a history of its own with that.
     pub(crate) fn owned_by(self, owner: u128) -> Self {
         let origin = if self.owner == 0 && self.has_level_4() { owner } else { self.origin };
         Self { owner, origin, degraded: false, ..self }
+    }
+
+    /// The row after a forced takeover. A restored shard continues the history of its backup then, so that the copies
+    /// of the lost owner recognize the new one.
+    pub(crate) fn seized_by(self, owner: u128) -> Self {
+        let kept = (self.origin != 0 && self.has(Feature::World)).then_some(self.origin);
+        let row = self.owned_by(owner);
+        Self { origin: kept.unwrap_or(row.origin), ..row }
     }
 }
 
@@ -63,6 +71,14 @@ mod tests {
         let taken_over = named.owned_by(8);
         assert_eq!((taken_over.owner, taken_over.origin), (8, 7));
         assert_eq!(ShardRow { owner: 0, ..taken_over }.owned_by(9).origin, 9);
+    }
+
+    #[test]
+    fn a_restored_shard_that_replaces_its_owner_keeps_the_origin() {
+        let origin = |machine_version, origin| {
+            ShardRow { machine_version, origin, ..ShardRow::default() }.seized_by(9).origin
+        };
+        assert_eq!([origin(5, 7), origin(5, 0), origin(4, 7)], [7, 9, 9]);
     }
 
     #[test]

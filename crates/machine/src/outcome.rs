@@ -103,6 +103,12 @@ pub enum Refusal {
         /// Why, and what to do instead. It continues a sentence that begins with the step.
         reason: String,
     },
+    /// The name points to this other region.
+    ClaimedBy(ids::RegionId),
+    /// The region does not hold the name, or its claim is out of date: claim it, then retry.
+    NameNotHeld,
+    /// The name stands for something, so the region cannot give it up.
+    NameInUse,
     /// The session has too many buffered signals.
     SignalsFull,
     /// A record of agent memory does not have the version that the request expects.

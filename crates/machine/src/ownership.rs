@@ -20,6 +20,8 @@ pub enum MoveCause {
     Forced,
     /// The owner was silent, and the witness has agreed.
     Failover,
+    /// The owner has handed the shard over without an operator. Since feature level 5.
+    Automatic,
 }
 
 /// What people need to know about a new owner. Since feature level 4.
@@ -42,6 +44,8 @@ pub struct Tenure {
     pub owner: u128,
     /// How it began.
     pub succession: Succession,
+    /// The locations that were drained when it ended, or are so now. Since feature level 5.
+    pub drained: Vec<String>,
 }
 
 /// The latest owners of a shard, newest first.
@@ -62,16 +66,20 @@ pub(crate) fn begin_epoch(
     let row = tables.shard();
     if let Some(succession) = succession.filter(|_| row.owner != owner).cloned() {
         let mut tenures = tenures(&*tables);
+        let drained = tenures.first().map(|last| last.drained.clone()).unwrap_or_default();
         // The owner from before this feature level is known only by its id.
         if row.owner != 0 && tenures.first().is_none_or(|last| last.owner != row.owner) {
             let succession = Succession { location: String::new(), cause: MoveCause::Unknown };
-            tenures.insert(0, Tenure { since: Timestamp(0), epoch: Epoch(0), owner: row.owner, succession });
+            let (since, epoch) = (Timestamp(0), Epoch(0));
+            tenures.insert(0, Tenure { since, epoch, owner: row.owner, succession, drained: Vec::new() });
         }
-        tenures.insert(0, Tenure { since: now, epoch: row.epoch, owner, succession });
+        tenures.insert(0, Tenure { since: now, epoch: row.epoch, owner, succession, drained });
         tenures.truncate(TENURES_MAX);
         tables.put(Key::Tenures, Row::Tenures(tenures));
     }
-    tables.put(Key::Shard, Row::Shard(Box::new(row.owned_by(owner))));
+    let is_forced = succession.is_some_and(|succession| succession.cause == MoveCause::Forced);
+    let row = if is_forced { row.seized_by(owner) } else { row.owned_by(owner) };
+    tables.put(Key::Shard, Row::Shard(Box::new(row)));
 }
 
 /// Who owns the shards of several clusters, as their witness has recorded it.
@@ -83,6 +91,8 @@ pub struct OwnershipRow {
     pub epoch: Epoch,
     /// The latest epoch that has begun.
     pub begun: Epoch,
+    /// The cluster that has acknowledged what no other may have, if any. Since feature level 5.
+    pub alone: Option<u128>,
 }
 
 impl ShardRow {

@@ -143,6 +143,8 @@ pub enum Key {
     Tally(String),
     /// How far the tallies are complete. Without it, the shard keeps none.
     TallyCursor,
+    /// What all regions have in common. Since feature level 5.
+    World(crate::world::WorldKey),
     /// The ends of the audit log.
     AuditHead,
     /// How far the HTTPS sink of the audit log has got.
@@ -151,6 +153,16 @@ pub enum Key {
     Audit(u64),
     /// The id of an entry of the audit log, for deduplication.
     AuditId(u128),
+    /// What regions use of a limited resource, by its month and its name. Since feature level 5.
+    RegionUse(Month, String),
+    /// What the region knows about a name. This and the next three exist since feature level 5.
+    Marker(Box<crate::Name>),
+    /// When the leader looks at a marker.
+    MarkerReview(Timestamp, Box<crate::Name>),
+    /// Where a name lives of which this region is the directory, by the name's id.
+    Pointer(u128),
+    /// That the directory has all pointers of a kind.
+    Directory(crate::NameKind),
     /// The latest owners of the shard.
     Tenures,
 }
@@ -260,6 +272,8 @@ pub enum Row {
     MemoryUsage(MemoryUsageRow),
     /// Of [`Key::Ownership`].
     Ownership(Box<OwnershipRow>),
+    /// Of [`Key::RegionUse`].
+    RegionUse(Vec<(ids::RegionId, u64)>),
     /// Of [`Key::Tenures`].
     Tenures(Vec<crate::Tenure>),
     /// Of [`Key::Schedule`].
@@ -310,6 +324,14 @@ pub enum Row {
     Tally(crate::Tally),
     /// Of [`Key::TallyCursor`].
     TallyCursor(Box<crate::TallyCursor>),
+    /// Of [`Key::World`].
+    World(Box<crate::world::WorldRow>),
+    /// Of [`Key::Marker`].
+    Marker(Box<crate::Marker>),
+    /// Of [`Key::Pointer`].
+    Pointer(crate::Pointer),
+    /// Of [`Key::Directory`]: the stamp.
+    Directory(Box<u128>),
     /// Of keys that carry all their information themselves.
     Present,
 }

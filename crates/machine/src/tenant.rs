@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// Something of which a tenant may have only so much. Tokens and cost are in its [`crate::TenantBudget`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Quota {
     /// Sessions that have not ended.
     Sessions,

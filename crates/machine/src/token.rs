@@ -126,8 +126,9 @@ pub(crate) fn first_of(tenant: String) -> Key {
     Key::TenantToken(tenant, TokenId(0))
 }
 
+/// A tenant can have more than the maximum if regions have merged theirs, or created some at the same time.
 fn ids_of(tables: &impl Read, tenant: &str) -> Vec<TokenId> {
-    let rows = tables.scan(&first_of(tenant.into()), &first_of(format!("{tenant}\0")), TOKENS_PER_TENANT_MAX);
+    let rows = tables.scan(&first_of(tenant.into()), &first_of(format!("{tenant}\0")), usize::MAX);
     let id = |(key, _): (Key, Row)| if let Key::TenantToken(_, id) = key { Some(id) } else { None };
     rows.into_iter().filter_map(id).collect()
 }

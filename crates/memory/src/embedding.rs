@@ -43,6 +43,38 @@ pub struct EmbedError {
     pub retry_after: Option<Duration>,
 }
 
+/// The vector of a search's text, for the region that has the namespace.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Embedded {
+    /// The model that it is from.
+    pub model: String,
+    /// The vector, or why there is none.
+    pub vector: Result<Vec<f32>, String>,
+}
+
+impl Embedded {
+    /// Embeds the text of a search as the search itself would. `None` if there is no text.
+    pub async fn of(embedder: &dyn Embedder, tenant: &str, text: &str) -> Option<Self> {
+        if text.trim().is_empty() {
+            return None;
+        }
+        let vectors = embedder.embed(tenant, vec![beginning(text)], SEARCH_TIMEOUT).await;
+        let vector = vectors.map(|vectors| vectors.into_iter().next().unwrap_or_default());
+        Some(Self { model: embedder.model().to_owned(), vector: vector.map_err(|error| error.message) })
+    }
+}
+
+impl Embedder for Embedded {
+    fn model(&self) -> &str {
+        &self.model
+    }
+
+    fn embed<'a>(&'a self, _: &'a str, _: Vec<String>, _: Duration) -> EmbedFuture<'a> {
+        let vectors = self.vector.clone().map(|vector| vec![vector]);
+        Box::pin(std::future::ready(vectors.map_err(|message| EmbedError { message, retry_after: None })))
+    }
+}
+
 impl Memory {
     /// Gives vectors to records without one, in a task that all searches of the namespace share. Waits for it if there
     /// are only a few.

@@ -25,9 +25,9 @@ mod vector;
 mod verify;
 
 use ids::ShardId;
-use machine::limits;
+use machine::{Name, NameKind, limits};
 
-pub use embedding::{EmbedError, EmbedFuture, Embedder};
+pub use embedding::{EmbedError, EmbedFuture, Embedded, Embedder};
 pub use record::Record;
 pub use search::{Error, Found, Match, Memory, Namespace, Query};
 pub use shared::SharedVectors;
@@ -37,7 +37,7 @@ pub use verify::Verified;
 /// The shard of a namespace, of the region's `shards`.
 #[must_use]
 pub fn shard_of(tenant: &str, namespace: &str, shards: u16) -> ShardId {
-    let hash = machine::hash(&[tenant, "memory", namespace]);
+    let hash = Name::new(NameKind::Namespace, tenant, namespace).shard_hash();
     ShardId(u16::try_from(hash % u128::from(shards.max(1))).unwrap_or_default())
 }
 

@@ -30,7 +30,8 @@ const WITHOUT_REDIS: &str = "Redis does not respond, so most records were search
 pub(crate) type ReadVector<'a> = dyn Fn(&str) -> Vec<f32> + 'a;
 
 /// What to search for.
-#[derive(Debug, Clone, PartialEq, Default)]
+#[derive(Debug, Clone, PartialEq, Default, serde::Serialize, serde::Deserialize)]
+#[serde(default)]
 pub struct Query {
     /// The text; without any, all records match, the newest first.
     pub text: String,

@@ -282,10 +282,13 @@ pub(super) fn to_unclean_end(end: storage::UncleanEnd) -> UncleanEnd {
 }
 
 pub(super) fn ownership(row: OwnershipRow) -> storage::OwnershipRow {
-    let OwnershipRow { owner, epoch, begun } = row;
-    storage::OwnershipRow { owner: owner.to_be_bytes().to_vec().into(), epoch: epoch.0, begun: begun.0 }
+    let OwnershipRow { owner, epoch, begun, alone } = row;
+    let id = |cluster: u128| cluster.to_be_bytes().to_vec().into();
+    let alone = alone.map(id).unwrap_or_default();
+    storage::OwnershipRow { owner: id(owner), epoch: epoch.0, begun: begun.0, alone }
 }
 
 pub(super) fn to_ownership(row: &storage::OwnershipRow) -> Result<OwnershipRow, Error> {
-    Ok(OwnershipRow { owner: to_u128(&row.owner)?, epoch: Epoch(row.epoch), begun: Epoch(row.begun) })
+    let alone = (!row.alone.is_empty()).then(|| to_u128(&row.alone)).transpose()?;
+    Ok(OwnershipRow { owner: to_u128(&row.owner)?, epoch: Epoch(row.epoch), begun: Epoch(row.begun), alone })
 }

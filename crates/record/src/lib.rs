@@ -20,7 +20,9 @@ mod history;
 mod import;
 mod ledger;
 mod memory;
+mod names;
 mod outcome;
+mod region_use;
 mod row;
 mod schedule;
 mod spend;
@@ -30,6 +32,7 @@ mod tenure;
 mod token;
 mod tree;
 mod waits;
+mod world;
 
 use bytes::Bytes;
 use ids::{Epoch, Position, Timestamp};
@@ -51,6 +54,7 @@ pub mod raft {
     };
 }
 pub use self::import::{decode_history_head, decode_history_part, encode_history_head, encode_history_part};
+pub use self::names::{decode_name, decode_name_kind, encode_name};
 pub use proto::storage::Empty;
 
 /// Body of a normal Raft entry: commands that are applied together, with the same time.
@@ -142,6 +146,9 @@ pub fn command_len(command: &Command) -> usize {
         // The graph is about as large as its source.
         Command::PutDefinition(definition) => definition.source.len() * 2 + definition.nodes.len() * BASE,
         Command::StartSession(start) => start_len(start),
+        Command::Named { name, command } => name.tenant.len() + name.text.len() + command_len(command),
+        Command::Names(update) => names::update_len(update),
+        Command::World(update) => world::update_len(update),
         Command::ResolveStep(resolve) => {
             resolve.report.as_deref().map_or(0, report)
                 + match &resolve.resolution {
@@ -190,17 +197,10 @@ pub fn command_len(command: &Command) -> usize {
         Command::CountStopped { calls, .. } => calls.len() * BASE,
         Command::Ledger(update) => ledger::update_len(update, BASE),
         Command::Once { command, .. } => command.as_deref().map_or(0, command_len),
-        Command::Memory { update, .. } => match update {
-            MemoryUpdate::Write { records, .. } => {
-                records.iter().map(|of| BASE + of.key.len() + of.content.len() + of.metadata.len()).sum()
-            }
-            MemoryUpdate::Remove { keys, .. } => keys.iter().map(|key| key.len() + 2).sum(),
-            MemoryUpdate::Embed { vectors, .. } => {
-                vectors.iter().map(|of| of.key.len() + of.vector.len() + 16).sum()
-            }
-            MemoryUpdate::Copy { records } => records.iter().map(|(key, row)| BASE + row_len(key, row)).sum(),
-            MemoryUpdate::Configure(_) | MemoryUpdate::Delete => 0,
-        },
+        Command::Memory { update, .. } => memory_len(update, BASE),
+        Command::RecordRegionUse(uses) => {
+            uses.iter().map(|used| used.name.len() + 16 * used.regions.len()).sum()
+        }
         Command::Schedule { update, .. } => match update {
             ScheduleUpdate::Set { schedule, .. } => {
                 BASE + schedule.input.len() + labels_len(&schedule.labels)
@@ -231,9 +231,24 @@ pub fn command_len(command: &Command) -> usize {
         | Command::Finalize { .. }
         | Command::BeginEpoch { .. }
         | Command::SetDegraded(_)
+        | Command::SetDrained { .. }
         | Command::SetArchiving(_)
         | Command::RecordOwnership { .. }
         | Command::Alert { .. } => 0,
+    }
+}
+
+fn memory_len(update: &MemoryUpdate, base: usize) -> usize {
+    match update {
+        MemoryUpdate::Write { records, .. } => {
+            records.iter().map(|of| base + of.key.len() + of.content.len() + of.metadata.len()).sum()
+        }
+        MemoryUpdate::Remove { keys, .. } => keys.iter().map(|key| key.len() + 2).sum(),
+        MemoryUpdate::Embed { vectors, .. } => {
+            vectors.iter().map(|of| of.key.len() + of.vector.len() + 16).sum()
+        }
+        MemoryUpdate::Copy { records } => records.iter().map(|(key, row)| base + row_len(key, row)).sum(),
+        MemoryUpdate::Configure(_) | MemoryUpdate::Delete => 0,
     }
 }
 

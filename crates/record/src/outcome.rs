@@ -54,6 +54,9 @@ fn encode_refusal(refusal: &Refusal) -> storage::Refusal {
         Refusal::NotCorrectable { step, reason } => {
             Kind::NotCorrectable(storage::NotCorrectable { step: step.clone(), reason: reason.clone() })
         }
+        Refusal::ClaimedBy(region) => Kind::ClaimedBy(region.0.into()),
+        Refusal::NameNotHeld => Kind::NameNotHeld(Empty {}),
+        Refusal::NameInUse => Kind::NameInUse(Empty {}),
         Refusal::SignalsFull => Kind::SignalsFull(Empty {}),
         Refusal::Locked(id) => Kind::Locked(session(*id)),
         Refusal::OtherVersion { key, version } => {
@@ -101,6 +104,9 @@ fn decode_refusal(refusal: storage::Refusal) -> Result<Refusal, Error> {
         Kind::TooLarge(limit) => Refusal::TooLarge { what: limit.what, limit: limit.limit },
         Kind::MissingChunk(hash) => Refusal::MissingChunk(to_digest(&hash)?),
         Kind::NotCorrectable(of) => Refusal::NotCorrectable { step: of.step, reason: of.reason },
+        Kind::ClaimedBy(region) => Refusal::ClaimedBy(ids::RegionId(super::common::to_u16(region)?)),
+        Kind::NameNotHeld(_) => Refusal::NameNotHeld,
+        Kind::NameInUse(_) => Refusal::NameInUse,
         Kind::SignalsFull(_) => Refusal::SignalsFull,
         Kind::Locked(id) => Refusal::Locked(to_session(&id)?),
         Kind::OtherVersion(of) => Refusal::OtherVersion { key: of.key, version: of.version },

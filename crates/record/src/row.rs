@@ -47,6 +47,7 @@ pub(super) fn encode(row: &Row, out: &mut Vec<u8>) {
                 imports: row.imports,
                 chunks: row.chunks,
                 chunk_bytes: row.chunk_bytes,
+                restores: row.restores,
             },
         ),
         Row::Definition(row) => seal(out, &definition::encode(row)),
@@ -84,6 +85,7 @@ pub(super) fn encode(row: &Row, out: &mut Vec<u8>) {
         }
         Row::MemoryUsage(row) => seal(out, &memory::encode_usage(row)),
         Row::Ownership(row) => seal(out, &common::ownership(**row)),
+        Row::RegionUse(regions) => seal(out, &crate::region_use::encode_row(regions)),
         Row::Tenures(tenures) => seal(out, &tenure::encode_row(tenures)),
         Row::Schedule(row) => seal(out, &schedule::encode_row(row)),
         Row::Queued(row) => seal(out, &admission::encode_queued(*row)),
@@ -108,6 +110,10 @@ pub(super) fn encode(row: &Row, out: &mut Vec<u8>) {
         Row::Tenant(row) => seal(out, &tenant::encode_row(row)),
         Row::Tally(tally) => seal(out, &tenant::encode_tally(*tally)),
         Row::TallyCursor(cursor) => seal(out, &tenant::encode_cursor(cursor)),
+        Row::World(row) => out.extend_from_slice(&super::world::encode_row(row)),
+        Row::Marker(marker) => seal(out, &super::names::encode_marker(marker)),
+        Row::Pointer(pointer) => seal(out, &super::names::encode_pointer(*pointer)),
+        Row::Directory(stamp) => seal(out, &super::names::encode_stamp(**stamp)),
         Row::Present => seal(out, &Empty {}),
     }
 }
@@ -174,6 +180,7 @@ pub(super) fn decode(key: &Key, bytes: &[u8]) -> Result<Row, Error> {
         }
         Key::MemoryUsage(..) => Row::MemoryUsage(memory::decode_usage(unseal(bytes)?)),
         Key::Ownership(_) => Row::Ownership(Box::new(to_ownership(&unseal(bytes)?)?)),
+        Key::RegionUse(..) => Row::RegionUse(crate::region_use::decode_row(unseal(bytes)?)?),
         Key::Tenures => Row::Tenures(tenure::decode_row(unseal(bytes)?)?),
         Key::Schedule(..) => Row::Schedule(Box::new(schedule::decode_row(unseal(bytes)?)?)),
         Key::Queued(_) => Row::Queued(admission::decode_queued(unseal(bytes)?)),
@@ -201,9 +208,14 @@ pub(super) fn decode(key: &Key, bytes: &[u8]) -> Result<Row, Error> {
         Key::Tenant(_) => Row::Tenant(Box::new(tenant::decode_row(unseal(bytes)?)?)),
         Key::Tally(_) => Row::Tally(tenant::decode_tally(unseal(bytes)?)),
         Key::TallyCursor => Row::TallyCursor(Box::new(tenant::decode_cursor(unseal(bytes)?)?)),
+        Key::World(key) => super::world::decode_row(key, bytes)?.into(),
+        Key::Marker(_) => Row::Marker(Box::new(super::names::decode_marker(unseal(bytes)?))),
+        Key::Pointer(_) => Row::Pointer(super::names::decode_pointer(unseal(bytes)?)?),
+        Key::Directory(_) => Row::Directory(Box::new(super::names::decode_stamp(&unseal(bytes)?)?)),
         Key::Staged(_, inner) => decode(inner, bytes)?,
         Key::Listener(..)
         | Key::AuditId(_)
+        | Key::MarkerReview(..)
         | Key::ChunkTimer(..)
         | Key::ConversationTimer(..)
         | Key::IdempotencyTimer(..)
@@ -275,6 +287,7 @@ fn decode_shard(row: &storage::ShardRow) -> Result<ShardRow, Error> {
         imports: row.imports,
         chunks: row.chunks,
         chunk_bytes: row.chunk_bytes,
+        restores: row.restores,
     })
 }
 

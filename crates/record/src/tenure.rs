@@ -15,6 +15,7 @@ pub(super) fn encode_succession(succession: &Succession) -> storage::Succession 
         MoveCause::Handover => Cause::Handover,
         MoveCause::Forced => Cause::Forced,
         MoveCause::Failover => Cause::Failover,
+        MoveCause::Automatic => Cause::Automatic,
     };
     storage::Succession { location: succession.location.clone(), cause: cause.into() }
 }
@@ -25,6 +26,7 @@ pub(super) fn decode_succession(succession: storage::Succession) -> Succession {
         Cause::Handover => MoveCause::Handover,
         Cause::Forced => MoveCause::Forced,
         Cause::Failover => MoveCause::Failover,
+        Cause::Automatic => MoveCause::Automatic,
     };
     Succession { location: succession.location, cause }
 }
@@ -35,6 +37,7 @@ pub(super) fn encode_row(tenures: &[Tenure]) -> storage::TenuresRow {
         epoch: tenure.epoch.0,
         owner: optional_u128(tenure.owner),
         succession: Some(encode_succession(&tenure.succession)),
+        drained: tenure.drained.clone(),
     };
     storage::TenuresRow { tenures: tenures.iter().map(encode).collect() }
 }
@@ -46,6 +49,7 @@ pub(super) fn decode_row(row: storage::TenuresRow) -> Result<Vec<Tenure>, Error>
             epoch: Epoch(tenure.epoch),
             owner: to_optional_u128(&tenure.owner)?,
             succession: decode_succession(tenure.succession.unwrap_or_default()),
+            drained: tenure.drained,
         })
     };
     row.tenures.into_iter().map(decode).collect()

@@ -4,11 +4,24 @@ use std::{path::PathBuf, sync::Arc};
 
 use api::{ApiError, error};
 use auth::Tokens;
+use bytes::Bytes;
 use consensus::Node;
 use storage::SetAside;
 use tokio::sync::watch;
+use tonic::service::Routes;
 
-use crate::partner::Partner;
+use crate::{partner::Partner, witness};
+
+/// The file of a world from which the configuration of a node was derived.
+#[derive(Debug, Clone, Default)]
+pub struct Derivation {
+    /// Its hash.
+    pub world: Option<String>,
+    /// The node's machine in it.
+    pub machine: Option<String>,
+    /// Whether there is a later one, which the node takes only at a restart.
+    pub awaits_restart: bool,
+}
 
 /// This node among the clusters that hold its shards. Cheap to clone.
 ///
@@ -19,10 +32,8 @@ pub struct Regions {
     pub(crate) partner: Option<Arc<Partner>>,
     pub(crate) tokens: Tokens,
     pub(crate) stopping: watch::Receiver<bool>,
-    /// Hash of the file from which the node's configuration was derived.
-    pub(crate) world: Option<String>,
-    /// The node's machine in that file.
-    pub(crate) machine: Option<String>,
+    witness: witness::Service,
+    pub(crate) derivation: Arc<parking_lot::Mutex<Derivation>>,
 }
 
 impl Regions {
@@ -33,13 +44,24 @@ impl Regions {
         tokens: Tokens,
         stopping: watch::Receiver<bool>,
     ) -> Self {
-        Self { node, partner, tokens, stopping, world: None, machine: None }
+        let witness = witness::Service::new(Arc::clone(&node), stopping.clone());
+        Self { node, partner, tokens, stopping, witness, derivation: Arc::default() }
+    }
+
+    /// Adds the services with which this cluster is the witness of others.
+    #[must_use]
+    pub fn with_witness(&self, routes: Routes) -> Routes {
+        self.witness.clone().add_to(routes, &self.tokens)
+    }
+
+    /// Answers a question to the witness that another of its nodes has passed on.
+    pub async fn answer_relayed(&self, question: Bytes) -> Bytes {
+        self.witness.answer_relayed(question).await
     }
 
     /// Makes the node report the file from which its configuration was derived, and its machine there.
-    #[must_use]
-    pub fn derived_from(self, world: Option<String>, machine: Option<String>) -> Self {
-        Self { world, machine, ..self }
+    pub fn derive_from(&self, derivation: Derivation) {
+        *self.derivation.lock() = derivation;
     }
 
     /// The directories in which this node keeps the orphans of its former clusters, oldest first.

@@ -13,6 +13,7 @@
 //! | `takeover/` | changes of the owner: by an operator, or with the consent of a witness; and what they leave |
 //! | `replication/` | copies the owner's entries to the standbys |
 //! | `handle.rs` | [`Regions`], through which the rest of a node uses this crate |
+//! | `witness/` | this cluster as the witness of others, and the keeper of what their regions share |
 //! | `partner/` | [`Partner`]: asks the other clusters, and holds this node's permission to act |
 //! | `link/`, `shards.rs` | connections to the other clusters, and requests to this one's shards |
 //!
@@ -31,9 +32,10 @@ mod shards;
 mod status;
 mod takeover;
 mod tasks;
+mod witness;
 
-pub use handle::Regions;
-pub use link::{Bearer, RejoinPolicy, Route, Routes};
+pub use handle::{Derivation, Regions};
+pub use link::{RejoinPolicy, Route, Routes, admit};
 pub use partner::{Lag, Partner};
 pub use replication::copy::{CopyOptions, Error as CopyError, copy, find_owner};
 pub use status::Troubles;

@@ -9,7 +9,7 @@ use edge::{
 };
 use futures_util::{Stream, StreamExt as _, future::join_all, stream};
 use ids::{Epoch, Position, ShardId};
-use machine::{Lineage, MoveCause, Succession};
+use machine::{Lineage, MoveCause};
 use proto::peer::{
     ClockReading, CopyRequest, DescribeRequest, DescribeResponse, FollowRequest, FollowResponse,
     HandOverRequest, HandOverResponse, ProgressRequest, ProgressResponse, ReportLossRequest,
@@ -25,7 +25,7 @@ use tonic::{
 use crate::{
     handle::Regions,
     link::{Ancestry, MESSAGE_BYTES_MAX, WAITING_INTERVAL, admit, compare, from_cluster, millis, to_cluster},
-    moves::succession,
+    moves::{handover, succession},
     shards::begin_all,
 };
 
@@ -117,6 +117,9 @@ impl PartnerService for Service {
     async fn describe(&self, request: Request<DescribeRequest>) -> Reply<DescribeResponse> {
         let node = &self.regions.node;
         let identity = node.identity();
+        if let Some(partner) = &self.regions.partner {
+            partner.note_empty(&request.get_ref().empty_location);
+        }
         if request.get_ref().prepare {
             self.check_owner()?;
             if let Some(partner) = &self.regions.partner {
@@ -154,7 +157,12 @@ impl PartnerService for Service {
             needs_consent: self.regions.partner.as_ref().is_some_and(|partner| partner.consent.is_some()),
             origin: from_cluster(Ancestry::local(node).origin),
             state: self.regions.state().as_str().to_owned(),
-            steady_ms: self.regions.partner.as_ref().map(|partner| millis(partner.known.lock().steady())),
+            steady_ms: self
+                .regions
+                .partner
+                .as_ref()
+                .filter(|partner| !partner.is_drained(node))
+                .map(|partner| millis(partner.known.lock().steady())),
             clock: reading(&self.regions),
         }))
     }
@@ -281,7 +289,7 @@ impl PartnerService for Service {
             None => Epoch(0),
         };
         let groups: Vec<&Group> = groups.iter().filter(|group| group.is_owned()).collect();
-        let handover = Succession { location: request.location, cause: MoveCause::Handover };
+        let handover = handover(&self.regions.node, request.location, request.automatic);
         begin_all(&groups, to, epoch, &handover).await.map_err(|error| Status::unavailable(error.detail))?;
         tracing::info!(to = format_args!("{to:032x}"), "handed all shards over to another cluster");
         Ok(Response::new(HandOverResponse {}))

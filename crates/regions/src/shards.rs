@@ -54,5 +54,5 @@ fn rejected(error: ProposeError) -> ApiError {
             (UNAVAILABLE, error.to_string(), 200)
         }
     };
-    ApiError { code, detail, retry_after_ms: Some(retry_after_ms) }
+    ApiError { code, detail, retry_after_ms: Some(retry_after_ms), lives_in: None }
 }

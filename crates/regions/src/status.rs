@@ -1,5 +1,7 @@
 //! The role and the lag of this cluster, for operators and routers.
 
+use std::time::Duration;
+
 use api::{
     health::Activity,
     standby::{ClusterRole, CopyState, Standby, StandbyShard},
@@ -7,7 +9,16 @@ use api::{
 use consensus::Group;
 use machine::{Lineage, MACHINE_VERSION, Read as _, ShardRow};
 
-use crate::{handle::Regions, link::millis, moves::moves, partner::Lag, shards::epoch};
+use crate::{
+    handle::{Derivation, Regions},
+    link::millis,
+    moves::{drained, moves, was_taken_over},
+    partner::Lag,
+    shards::epoch,
+};
+
+/// For how long a takeover counts as recent. Sessions may be back within five minutes, and people should still see it.
+const TAKEOVER_WINDOW: Duration = Duration::from_secs(900);
 
 /// How many clusters are in each state that needs an operator. An owner counts the others, and a standby itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -20,6 +31,10 @@ pub struct Troubles {
     pub foreign: usize,
     /// Whether another cluster owns a shard in the same epoch as this one.
     pub has_rival: bool,
+    /// Whether this cluster is the owner, and there has lately been a takeover.
+    pub has_taken_over: bool,
+    /// Whether this node keeps orphans.
+    pub has_orphans: bool,
 }
 
 impl Regions {
@@ -31,6 +46,7 @@ impl Regions {
         if role == ClusterRole::OWNER && self.node.groups().values().any(is_new) {
             errors.push("the cluster is being founded".to_owned());
         }
+        errors.extend(self.partner.as_ref().and_then(|partner| partner.restore_problem(&self.node)));
         let lag = self.lag();
         let is_active = role == ClusterRole::OWNER && errors.is_empty();
         let cut_off_ms = self.cut_off_ms();
@@ -39,6 +55,8 @@ impl Regions {
         let rows: Vec<ShardRow> = rows.filter(|row| row.position.0 > 0).collect();
         let founded_us = rows.iter().map(|row| row.founded_at.0).min().filter(|at| *at > 0);
         let first_start_us = rows.iter().map(|row| row.first_start_at.0).filter(|at| *at > 0).min();
+        let Derivation { world, machine, awaits_restart } = self.derivation.lock().clone();
+        let voters = |group: &Group| group.members().values().filter(|member| member.voter).count();
         Activity {
             status: if is_active { "active" } else { "not active" }.into(),
             role,
@@ -62,12 +80,20 @@ impl Regions {
                 .partner
                 .as_ref()
                 .is_some_and(|partner| partner.known.lock().lacks_witness()),
-            has_orphans: self.saved_orphans().is_ok_and(|saved| !saved.is_empty()),
+            alone: self.partner.as_ref().is_some_and(|partner| partner.is_alone()),
+            has_orphans: self.has_orphans(),
+            places_names: false,
+            // The services know that.
+            shares_state: false,
             founded_us,
             first_start_us: founded_us.and(first_start_us),
             anonymous: self.tokens.is_anonymous(),
-            world: self.world.clone(),
-            machine: self.machine.clone(),
+            world,
+            machine,
+            awaits_restart,
+            member: Some(self.node.is_member()),
+            voters: self.node.groups().values().map(voters).max(),
+            drained: drained(&self.node),
         }
     }
 
@@ -100,6 +126,10 @@ impl Regions {
         }
     }
 
+    fn has_orphans(&self) -> bool {
+        self.saved_orphans().is_ok_and(|saved| !saved.is_empty())
+    }
+
     fn has_rival(&self) -> bool {
         let Some(partner) = &self.partner else { return false };
         let mut owned = self.node.groups().values().filter(|group| group.is_owned());
@@ -116,7 +146,8 @@ impl Regions {
     /// What the alerts about standbys measure. `None` without a partner.
     pub fn troubles(&self) -> Option<Troubles> {
         let partner = self.partner.as_ref()?;
-        let (role, state) = (self.role(), self.state());
+        let (role, state, has_orphans) = (self.role(), self.state(), self.has_orphans());
+        let has_taken_over = role != ClusterRole::STANDBY && was_taken_over(&self.node, TAKEOVER_WINDOW);
         let known = partner.known.lock();
         let strangers = known.strangers().len();
         if role == ClusterRole::STANDBY {
@@ -126,6 +157,8 @@ impl Regions {
                 diverged: diverged.into(),
                 foreign: strangers,
                 has_rival: false,
+                has_taken_over,
+                has_orphans,
             });
         }
         let silent = (partner.clusters - 1).saturating_sub(known.answering() + strangers);
@@ -134,6 +167,8 @@ impl Regions {
             diverged: known.reporting(&CopyState::DIVERGED).len(),
             foreign: strangers + known.reporting(&CopyState::FOREIGN).len(),
             has_rival: state == CopyState::RIVAL,
+            has_taken_over,
+            has_orphans,
         })
     }
 

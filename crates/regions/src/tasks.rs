@@ -15,6 +15,7 @@ use crate::{
         confirm, follow,
         recovery_point::{self, RecoveryPoint},
     },
+    takeover::restored::is_restored,
 };
 
 /// How often the other clusters are asked how far they have got.
@@ -35,6 +36,7 @@ impl Regions {
         let mut tasks = vec![
             tokio::spawn(Arc::clone(partner).watch(Arc::clone(node), Arc::clone(&recovery_point))),
             tokio::spawn(Arc::clone(partner).seek_consent(Arc::clone(node))),
+            tokio::spawn(Arc::clone(partner).watch_standbys(Arc::clone(node))),
             tokio::spawn(self.clone().report_losses()),
             tokio::spawn(recovery_point::mark(recovery_point, Arc::clone(node))),
         ];
@@ -68,7 +70,11 @@ impl Partner {
         let Some(consent) = &self.consent else { return };
         loop {
             if !self.renew(&node, consent).await {
-                self.take_over_if_lost(&node, consent).await;
+                if is_restored(&node) {
+                    self.replace_lost_owner(&node, consent).await;
+                } else {
+                    self.take_over_if_lost(&node, consent).await;
+                }
             }
             self.pause(&node).await;
         }

@@ -1,6 +1,6 @@
 //! What a router remembers about each credential. It cannot check tokens, so it learns from the answers of nodes.
 
-use std::sync::{Arc, atomic::AtomicBool};
+use std::{sync::Arc, time::Duration};
 
 use api::headers;
 use axum::{
@@ -18,6 +18,10 @@ use crate::forward::is_success;
 const CALLERS_MAX: usize = 4_096;
 /// Longer credentials are not remembered, so that strangers cannot fill the memory.
 const CREDENTIAL_BYTES_MAX: usize = 8 << 10;
+/// For how long an answer tells which regions a tenant may use.
+const REGIONS_TTL: Duration = Duration::from_secs(30);
+/// Pause before a node is asked for them again that has not answered.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// The sender of requests with one credential.
 #[derive(Debug, Default)]
@@ -27,26 +31,26 @@ pub(crate) struct Caller {
     pub(crate) authorization: Option<HeaderValue>,
     /// The regions that its tenant is kept within; empty for all.
     regions: Mutex<Vec<RegionId>>,
-    /// When the regions last had its workflows compared, if they have.
-    pub(crate) compared: Mutex<Option<Compared>>,
-    /// Held during a comparison.
-    pub(crate) comparing: Arc<tokio::sync::Mutex<()>>,
-    /// Whether a task waits to bring a workflow to a region that has missed it.
-    pub(crate) is_catching_up: AtomicBool,
-}
-
-/// A comparison of a tenant's workflows between the regions.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Compared {
-    /// [`crate::topology::Topology::returns`] when it began.
-    pub(crate) returns: u64,
-    /// When the next one is due.
-    pub(crate) next_at: Instant,
+    /// Until when no node needs to be asked for them.
+    known_until: Mutex<Option<Instant>>,
+    /// Held while a node is asked for them.
+    pub(crate) asking: tokio::sync::Mutex<()>,
 }
 
 impl Caller {
     pub(crate) fn regions(&self) -> Vec<RegionId> {
         self.regions.lock().clone()
+    }
+
+    pub(crate) fn knows_regions(&self) -> bool {
+        self.known_until.lock().is_some_and(|until| Instant::now() < until)
+    }
+
+    /// Records that a node was asked for the regions, and whether it has told.
+    pub(crate) fn has_asked(&self, has_told: bool) {
+        let until = Instant::now() + if has_told { REGIONS_TTL } else { RETRY_PAUSE };
+        let mut known_until = self.known_until.lock();
+        *known_until = known_until.max(Some(until));
     }
 
     /// Learns from a node's response which regions the tenant may use, and removes that header.
@@ -55,6 +59,7 @@ impl Caller {
         if named.is_some() || is_success(response) {
             let numbers = named.as_ref().and_then(|value| value.to_str().ok()).unwrap_or_default().split(',');
             *self.regions.lock() = numbers.filter_map(|number| number.parse().ok().map(RegionId)).collect();
+            self.has_asked(true);
         }
     }
 }

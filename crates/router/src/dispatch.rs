@@ -19,14 +19,13 @@ use tonic::Status;
 use crate::{
     billing,
     callers::Caller,
-    catalog,
+    changes,
     forward::{Outgoing, RETRY_TIMEOUT, has_code, is_unavailable},
     list, names,
     plan::{Plan, Subject, Transport},
     regions::Region,
     sla, starts,
     state::Shared,
-    tokens,
 };
 
 /// Answers a request according to its plan.
@@ -65,13 +64,9 @@ async fn within_scope(
     named: Option<&Arc<Region>>,
     request: &Outgoing,
 ) -> Result<Response, ApiError> {
-    use Operation::{
-        CreateChatCompletion, GetWorkflow, ListModels, ListWorkflows, ServeMcp, SetSchedule, StartSession,
-    };
-    let needs_workflows =
-        [StartSession, GetWorkflow, ListWorkflows, SetSchedule, CreateChatCompletion, ListModels, ServeMcp];
-    if needs_workflows.contains(&request.plan().operation) {
-        catalog::bring_up_to_date(router, caller).await;
+    use Operation::{CreateChatCompletion, ServeMcp, SetSchedule, StartSession};
+    if [StartSession, SetSchedule, CreateChatCompletion, ServeMcp].contains(&request.plan().operation) {
+        changes::learn_regions(router, caller).await;
     }
     let before = caller.regions();
     let answer = route(router, caller, named, request).await;
@@ -79,7 +74,11 @@ async fn within_scope(
         Ok(response) => has_code(response, error::WRONG_REGION),
         Err(error) => error.code == error::WRONG_REGION,
     };
-    if is_refused && caller.regions() != before {
+    // Any region answers these, so the wrong home does not refuse them.
+    let is_misplaced = request.plan().operation.ignores_residency()
+        && named.is_none()
+        && matches!(request.plan().subject, Subject::Name(_) | Subject::Other(Placement::Home));
+    if (is_refused || is_misplaced) && caller.regions() != before {
         Box::pin(route(router, caller, named, request)).await
     } else {
         answer
@@ -99,11 +98,9 @@ async fn route(
         (Subject::Start(keys), None) => starts::send(router, caller, keys, request).await,
         (Subject::Name(path), None) => Box::pin(names::send(router, caller, path, request)).await,
         (Subject::Other(Placement::Home), None) => send(router.scope(caller).home()).await,
-        (Subject::Other(Placement::Everywhere), None) => match request.plan().operation {
-            Operation::CreateToken => Box::pin(tokens::create(router, caller, request)).await,
-            Operation::RevokeToken => Box::pin(tokens::in_all_regions(router, caller, request)).await,
-            _ => Box::pin(catalog::change(router, caller, request)).await,
-        },
+        (Subject::Other(Placement::Everywhere), None) => {
+            Box::pin(changes::send(router, caller, request)).await
+        }
         (Subject::Other(Placement::Merged), None) => match request.plan().operation {
             Operation::GetServiceLevels => Box::pin(sla::report(router, caller, request)).await,
             Operation::GetServiceLevelSeries => Box::pin(sla::series(router, caller, request)).await,
@@ -113,15 +110,7 @@ async fn route(
             Operation::GetStatement => Box::pin(billing::statement(router, caller, request)).await,
             _ => Box::pin(list::answer(router, caller, request)).await,
         },
-        (Subject::Other(Placement::Nearest), None) => {
-            for region in router.scope(caller).by_distance() {
-                match router.send(caller, region, request, std::time::Duration::ZERO).await {
-                    Err(error) if error.code == error::REGION_UNAVAILABLE => {}
-                    answer => return answer,
-                }
-            }
-            send(router.scope(caller).nearest()).await
-        }
+        (Subject::Other(Placement::Nearest), None) => changes::to_nearest(router, caller, request).await,
         (Subject::Other(_), None) => match send(&router.topology.here).await? {
             refusal if has_code(&refusal, error::WRONG_REGION) => send(router.scope(caller).nearest()).await,
             response => Ok(response),

@@ -91,7 +91,11 @@ impl Outgoing {
         // With a key, the router can repeat the request if the response is lost.
         if plan.retry == Retry::WithKey
             && !headers.contains_key(KEY_HEADER)
-            && let Ok(key) = HeaderValue::from_str(&format!("router-{:032x}", rand::random::<u128>()))
+            && let Ok(key) = HeaderValue::from_str(&format!(
+                "{}{:032x}",
+                headers::ROUTER_KEY_PREFIX,
+                rand::random::<u128>()
+            ))
         {
             headers.insert(KEY_HEADER, key);
         }

@@ -5,7 +5,7 @@
 //! nothing: all routers come to the same decision, so any of them can be lost.
 //!
 //! A request passes through `routes`, `plan`, `dispatch`, `state` and `forward`, in this order. `dispatch` leaves each
-//! kind of placement to a module: `starts`, `names`, `catalog`, `list` and `sla`. They choose among the regions of
+//! kind of placement to a module: `starts`, `names`, `changes`, `list` and `sla`. They choose among the regions of
 //! `topology`. `relay` is a worker to the owner of each region that a real worker serves.
 //!
 //! - **Invariant:** the row in [`api::Operation`] decides where a request goes, whether it is repeated and how it is
@@ -17,8 +17,8 @@
 mod billing;
 mod callers;
 mod calls;
-mod catalog;
 mod certificates;
+mod changes;
 mod client;
 mod cutoff;
 mod dispatch;
@@ -34,6 +34,7 @@ mod names;
 mod node;
 mod options;
 mod plan;
+mod quorums;
 mod regions;
 mod relay;
 mod routes;
@@ -43,7 +44,6 @@ mod start_stream;
 mod starts;
 mod state;
 mod status;
-mod tokens;
 mod topology;
 mod uploads;
 

@@ -5,14 +5,13 @@ use std::sync::Arc;
 use api::{
     error::{self, ApiError},
     router::{DrainRegionRequest, DrainedRegion, FailOverQuery, RegionMove},
-    standby::PROMOTE,
+    standby::{PROMOTE, Promote},
 };
 use axum::{
     extract::{Path, Query, State, rejection::QueryRejection},
     http::request::Parts,
     response::{IntoResponse as _, Response},
 };
-use bytes::Bytes;
 use edge::{Body, Json, parse};
 use futures_util::future::join_all;
 use tokio::time::Instant;
@@ -41,21 +40,72 @@ pub(super) async fn fail_over(
     body: Body,
 ) -> Result<Response, ApiError> {
     let region = of.topology.find(&name).ok_or_else(|| ApiError::not_found(format!("region {name:?}")))?;
-    let node = if let Some(to) = query?.0.to {
+    let (mut request, to): (Promote, _) = (parse(body)?, query?.0.to);
+    let node = if let Some(to) = &to {
         refresh(&of, region).await;
-        let node = region.standby(|location| location == Some(&to)).or_else(|| region.owner_in(&to));
+        let node = region.standby(|location| location == Some(to)).or_else(|| region.owner_in(to));
         node.ok_or_else(|| {
             conflict(format!("no standby of region {name} with partner.location = {to:?} answers"))
         })?
     } else {
-        region.standby(|_| true).ok_or_else(|| conflict(format!("no standby of region {name} answers")))?
+        let drained = region.drained();
+        let node = region.standby(|location| !is_among(location, &drained));
+        // An owner that is lost leaves no choice.
+        let node = node.or_else(|| region.standby(|_| request.force));
+        node.ok_or_else(|| conflict(format!("no standby of region {name} answers{}", but_for(&drained))))?
     };
-    let response =
-        Outgoing::from_http(parts, body?)?.send_to(&of.clients, region, node, PROMOTE.route().path).await?;
-    if response.status().is_success() {
-        region.expect_owner();
+    let is_return = to.as_ref() == Some(&name);
+    if is_return && region.drained().contains(&name) {
+        request.undrained = Some(name.clone());
+    }
+    let response = promote(&of, &parts, (region, node), &request).await?;
+    if !response.status().is_success() {
+        return Ok(response);
+    }
+    region.expect_owner();
+    for other in of.topology.regions.iter().filter(|other| is_return && other.name != name) {
+        refresh(&of, other).await;
+        if other.drained().contains(&name) {
+            let request = Promote { undrained: Some(name.clone()), ..Promote::default() };
+            let response = promote(&of, &parts, (other, owner(other).await?), &request).await?;
+            if !response.status().is_success() {
+                return Ok(response);
+            }
+        }
     }
     Ok(response)
+}
+
+/// Sends a promotion to a node, with the credentials of a client's request.
+async fn promote(
+    of: &Shared,
+    parts: &Parts,
+    (region, node): (&Region, usize),
+    request: &Promote,
+) -> Result<Response, ApiError> {
+    let body =
+        serde_json::to_vec(request).map_err(|cause| ApiError::new(error::INTERNAL, cause.to_string()))?;
+    Outgoing::from_http(parts.clone(), body.into())?
+        .send_to(&of.clients, region, node, PROMOTE.route().path)
+        .await
+}
+
+async fn owner(region: &Region) -> Result<usize, ApiError> {
+    let owner = region.node(Instant::now() + RETRY_TIMEOUT).await;
+    owner.ok_or_else(|| conflict(format!("no node takes requests for region {}", region.name)))
+}
+
+fn is_among(location: Option<&str>, locations: &[String]) -> bool {
+    locations.iter().any(|other| location == Some(other))
+}
+
+/// Ends a sentence that has left out the drained locations.
+fn but_for(drained: &[String]) -> String {
+    let Some(first) = drained.first() else { return String::new() };
+    format!(
+        ", except where it is drained ({}): end that with `regions failover {first} --to {first}`",
+        drained.join(", ")
+    )
 }
 
 /// Hands all sessions that are owned in a region over to standbys elsewhere. Idempotent.
@@ -69,19 +119,29 @@ pub(super) async fn drain(
     // Nothing is moved unless everything has somewhere to go.
     let successors = join_all(of.topology.regions.iter().map(|region| successor(&of, region, &name))).await;
     let runs_there =
-        |region: &Arc<Region>| (0..region.len()).any(|node| region.location(node).as_ref() == Some(&name));
+        |region: &Arc<Region>| region.nodes().iter().any(|node| node.last_location() == Some(&name));
     let successors: Vec<Option<usize>> = successors.into_iter().collect::<Result<_, _>>()?;
     if !of.topology.regions.iter().any(runs_there) {
         return Err(ApiError::not_found(format!("a cluster with partner.location = {name:?}")));
     }
-    let (request, mut moved) = (Outgoing::from_http(parts, Bytes::from_static(b"{}"))?, Vec::new());
+    let mut moved = Vec::new();
     for (region, successor) in of.topology.regions.iter().zip(successors) {
-        let Some(node) = successor else { continue };
-        let response = request.clone().send_to(&of.clients, region, node, PROMOTE.route().path).await?;
+        // Sessions that are elsewhere already must not come here by themselves.
+        let is_unrecorded =
+            region.records_drains() && runs_there(region) && !region.drained().contains(&name);
+        let node = match successor {
+            Some(node) => node,
+            None if is_unrecorded => owner(region).await?,
+            None => continue,
+        };
+        let request = Promote { drained: is_unrecorded.then(|| name.clone()), ..Promote::default() };
+        let response = promote(&of, &parts, (region, node), &request).await?;
         if !response.status().is_success() {
             return Ok(response);
         }
-        moved.push(RegionMove { region: region.name.clone(), to: region.location(node) });
+        moved.extend(
+            successor.map(|node| RegionMove { region: region.name.clone(), to: region.location(node) }),
+        );
     }
     for left in join_all(of.topology.regions.iter().map(|region| successor(&of, region, &name))).await {
         if left?.is_some() {
@@ -95,8 +155,7 @@ pub(super) async fn drain(
 async fn successor(of: &Shared, region: &Region, drained: &str) -> Result<Option<usize>, ApiError> {
     let name = &region.name;
     refresh(of, region).await;
-    let owner = region.node(Instant::now() + RETRY_TIMEOUT).await;
-    let owner = owner.ok_or_else(|| conflict(format!("no node takes requests for region {name}")))?;
+    let owner = owner(region).await?;
     // A cluster without standbys has no `[partner]`, and has never moved.
     let location = region.location(owner).or_else(|| region.has_never_moved().then(|| name.clone()));
     let location =
@@ -104,12 +163,15 @@ async fn successor(of: &Shared, region: &Region, drained: &str) -> Result<Option
     if location != drained {
         return Ok(None);
     }
-    let at_home = region.standby(|location| location == Some(name) && name != drained);
-    let standby = at_home.or_else(|| region.standby(|location| location.is_some_and(|at| at != drained)));
+    let before = region.drained();
+    let is_open =
+        |location: Option<&str>| location.is_some_and(|at| at != drained) && !is_among(location, &before);
+    let at_home = region.standby(|location| location == Some(name) && is_open(location));
     let none = || {
         conflict(format!(
-            "no standby of region {name} with a partner.location other than {drained:?} answers"
+            "no standby of region {name} with a partner.location other than {drained:?} answers{}",
+            but_for(&before)
         ))
     };
-    standby.map(Some).ok_or_else(none)
+    at_home.or_else(|| region.standby(is_open)).map(Some).ok_or_else(none)
 }

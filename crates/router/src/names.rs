@@ -1,7 +1,8 @@
-//! Finds the region of a schedule or a namespace of memory.
+//! Finds the region of a schedule, a conversation or a namespace of memory.
 //!
-//! A new name goes to the home. One that exists only elsewhere stays there, because release 0.3 left each name with the
-//! router that was asked.
+//! In a world, the node of the nearest region knows that of a conversation or a namespace. Any other new name goes to
+//! the home. One that exists only elsewhere stays there, because release 0.3 left each name with the router that was
+//! asked.
 
 use std::{sync::Arc, time::Duration};
 
@@ -24,8 +25,10 @@ use crate::{
 
 /// How long the region of a name is assumed without asking again. A name that was moved is found that much later.
 const REMEMBERED_FOR: Duration = Duration::from_secs(5);
+/// How the path of a schedule begins.
+const SCHEDULES: &str = "/v1/schedules/";
 
-/// Sends a request about a name to its region. `path` is that of the schedule or namespace in the HTTP API.
+/// Sends a request about a name to its region. `path` is that of the name in the HTTP API.
 pub(crate) async fn send(
     router: &Shared,
     caller: &Caller,
@@ -38,10 +41,14 @@ pub(crate) async fn send(
     }
     let operation = request.plan().operation;
     if !matches!(operation, SetSchedule | PauseSchedule | ResumeSchedule | DeleteSchedule) {
-        return router.send(caller, locate(router, caller, path).await?, request, RETRY_TIMEOUT).await;
+        let nearest = router.scope(caller).nearest();
+        let is_placed = !path.starts_with(SCHEDULES) && nearest.places_names();
+        let region = if is_placed { nearest } else { locate(router, caller, operation, path).await? };
+        let response = router.send(caller, region, request, RETRY_TIMEOUT).await?;
+        return router.follow(caller, request, response).await;
     }
     // Each copy of a schedule would fire by itself, so all of them are changed.
-    let regions = router.scope(caller).home_first();
+    let regions = router.scope(caller).reach(operation);
     let holders = holders(router, caller, &regions, path).await?;
     let (first, others) = holders.split_first().unwrap_or((&regions[0], &[]));
     let response = router.send(caller, first, request, RETRY_TIMEOUT).await?;
@@ -61,13 +68,18 @@ pub(crate) async fn send(
 }
 
 /// The first region that has the name, or else the home.
-async fn locate<'a>(router: &'a Shared, caller: &Caller, path: &str) -> Result<&'a Arc<Region>, ApiError> {
+async fn locate<'a>(
+    router: &'a Shared,
+    caller: &Caller,
+    operation: Operation,
+    path: &str,
+) -> Result<&'a Arc<Region>, ApiError> {
     let key = (caller.id, path.to_owned());
     let remembered = router.names.get(&key).filter(|(_, until)| Instant::now() < *until);
     if let Some((number, _)) = remembered.filter(|(number, _)| router.scope(caller).contains(*number)) {
         return router.topology.region(number);
     }
-    let regions = router.scope(caller).home_first();
+    let regions = router.scope(caller).reach(operation);
     let mut found = holders(router, caller, &regions[..1], path).await?;
     if found.is_empty() {
         found = holders(router, caller, &regions[1..], path).await?;
@@ -87,8 +99,10 @@ async fn holders<'a>(
 ) -> Result<Vec<&'a Arc<Region>>, ApiError> {
     let home = router.scope(caller).home().number;
     let ask = |region: &'a Arc<Region>| async move {
+        let is_own = router.scope(caller).contains(region.number);
         let is_needed = match region.age() {
             _ if region.number == home => true,
+            _ if !is_own => false,
             Age::Old => true,
             // One that is not among the keys is about to be added.
             Age::Unknown => router.topology.takes_keys(region),
@@ -100,6 +114,8 @@ async fn holders<'a>(
             // The node explains an invalid name in its answer to the request itself.
             Err(error) if matches!(error.code.status, 400 | 404 | 413 | 422) => Ok(None),
             Err(error) if error.code == error::REGION_UNAVAILABLE && !is_needed => Ok(None),
+            // Release 0.4 refuses every request outside the tenant's regions.
+            Err(error) if error.code == error::WRONG_REGION && !is_own => Ok(None),
             Err(error) => Err(error),
         }
     };

@@ -22,10 +22,10 @@ pub(crate) struct Node {
     pub(crate) position: Option<u64>,
     /// Since when it does not answer.
     pub(crate) silent_since: Option<Instant>,
+    /// Whether it runs, and belongs to no cluster yet. It then counts as silent.
+    pub(crate) is_new: bool,
     pub(crate) round_trip: Duration,
     pub(crate) grpc_port: u16,
-    /// The feature level in effect in its cluster.
-    pub(crate) feature_level: u32,
     /// Why it is not asked for anything.
     pub(crate) problem: Option<String>,
     /// Its last answer, however long ago.
@@ -43,9 +43,9 @@ impl Node {
             epoch: (activity.role == ClusterRole::OWNER).then_some(activity.epoch),
             position: activity.position,
             silent_since: None,
+            is_new: false,
             round_trip,
             grpc_port: activity.grpc_port,
-            feature_level: activity.feature_level,
             problem: has_problem.then(|| activity.errors.join("; ")),
             activity: Some(Arc::new(activity)),
         }
@@ -62,6 +62,11 @@ impl Node {
     /// Its last answer, unless it has fallen silent since.
     pub(crate) fn current(&self) -> Option<&Activity> {
         self.activity.as_deref().filter(|_| !self.is_silent())
+    }
+
+    /// Where it ran when it last answered.
+    pub(crate) fn last_location(&self) -> Option<&str> {
+        self.activity.as_ref()?.location.as_deref()
     }
 
     /// Keeps what the previous check knew and this one does not.
@@ -89,6 +94,13 @@ pub(crate) fn latest_epoch(nodes: &[Node]) -> Option<u64> {
 pub(crate) fn acting(nodes: &[Node]) -> impl Iterator<Item = usize> {
     let latest = latest_epoch(nodes);
     (0..nodes.len()).filter(move |number| nodes[*number].acts && nodes[*number].epoch == latest)
+}
+
+/// The locations that an operator has drained, according to the owner or else to the standby that has most.
+pub(crate) fn drained(nodes: &[Node]) -> Vec<String> {
+    let answering = nodes.iter().filter(|node| node.current().is_some());
+    let informed = answering.max_by_key(|node| (node.acts, node.epoch, node.position));
+    informed.and_then(Node::current).map(|activity| activity.drained.clone()).unwrap_or_default()
 }
 
 /// How old a region is. Times are in microseconds since 1970.

@@ -34,7 +34,7 @@ pub(crate) enum Subject {
     Session(SessionId),
     /// A new session.
     Start(StartKeys),
-    /// A schedule or a namespace of memory, by its path in the HTTP API.
+    /// A schedule, a conversation or a namespace of memory, by its path in the HTTP API.
     Name(String),
     /// Anything else, for which the table of operations decides alone.
     Other(Placement),

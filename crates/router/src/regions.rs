@@ -3,20 +3,21 @@
 use std::{
     sync::{
         Arc,
-        atomic::{AtomicU64, AtomicUsize, Ordering},
+        atomic::{AtomicUsize, Ordering},
     },
     time::Duration,
 };
 
 use api::health::{ACTIVE, Activity};
 use ids::RegionId;
+use machine::Feature;
 use parking_lot::Mutex;
 use reqwest::{Client, Url};
 use tokio::{sync::watch, time::Instant};
 
 use crate::{
     client::cause,
-    node::{Age, Node, acting, age, latest_epoch},
+    node::{Age, Node, acting, age, drained, latest_epoch},
 };
 
 /// How often each node is asked whether it takes requests.
@@ -24,8 +25,6 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How often a node is asked while no node of its region takes requests.
 const SEARCH_INTERVAL: Duration = Duration::from_millis(100);
 const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
-/// A region that takes no requests for this long may have missed a change to all regions.
-const ABSENCE_MIN: Duration = Duration::from_secs(1);
 
 /// A region, and the nodes that hold its sessions.
 #[derive(Debug)]
@@ -40,8 +39,6 @@ pub(super) struct Region {
     next: AtomicUsize,
     /// Since when no node takes requests.
     down_since: Mutex<Option<Instant>>,
-    /// Counts how often it has come back, or has changed its owner.
-    returns: AtomicU64,
     /// Whether it is never the nearest region.
     pub(super) is_closed: bool,
     /// Whether nodes without tokens get no requests.
@@ -69,7 +66,6 @@ impl Region {
             urls,
             next: AtomicUsize::new(0),
             down_since: Mutex::new(Some(Instant::now())),
-            returns: AtomicU64::new(0),
             is_closed: false,
             needs_tokens: false,
             is_witness: false,
@@ -85,6 +81,14 @@ impl Region {
         age(&self.nodes.borrow())
     }
 
+    /// Whether its nodes say in which region a name lives, by their last answers.
+    pub(super) fn places_names(&self) -> bool {
+        self.nodes
+            .borrow()
+            .iter()
+            .any(|node| node.activity.as_ref().is_some_and(|answer| answer.places_names))
+    }
+
     /// Since when no node takes requests, if none does.
     pub(super) fn down_since(&self) -> Option<Instant> {
         *self.down_since.lock()
@@ -95,12 +99,6 @@ impl Region {
         if let Some(since) = self.down_since.lock().as_mut() {
             *since = Instant::now();
         }
-        self.returns.fetch_add(1, Ordering::Relaxed);
-    }
-
-    /// A number that grows whenever the region may have missed a change.
-    pub(super) fn returns(&self) -> u64 {
-        self.returns.load(Ordering::Relaxed)
     }
 
     /// Whether the latest owner runs in this location, even if it takes no requests at the moment.
@@ -167,6 +165,17 @@ impl Region {
     /// The region in which a node runs, if it says so.
     pub(super) fn location(&self, node: usize) -> Option<String> {
         self.nodes.borrow()[node].location.clone()
+    }
+
+    /// The locations that an operator has drained, as the owner knows them.
+    pub(super) fn drained(&self) -> Vec<String> {
+        drained(&self.nodes.borrow())
+    }
+
+    /// Whether the sessions' feature level lets them remember drained locations.
+    pub(super) fn records_drains(&self) -> bool {
+        let nodes = self.nodes.borrow();
+        nodes.iter().filter_map(Node::current).any(|activity| Feature::World.is_in(activity.feature_level))
     }
 
     /// A node that could take the sessions over: of the standby that has most, among those in a suitable location.
@@ -258,23 +267,17 @@ impl Region {
         let mut down_since = self.down_since.lock();
         if acting(nodes).next().is_none() {
             down_since.get_or_insert_with(Instant::now);
-        } else if down_since.take().is_some_and(|since| since.elapsed() >= ABSENCE_MIN) {
-            self.returns.fetch_add(1, Ordering::Relaxed);
+        } else {
+            *down_since = None;
         }
     }
 
     /// Notifies those who wait only if another node answers, or takes requests, than before.
     pub(super) fn update(&self, number: usize, mut node: Node) {
         self.nodes.send_if_modified(|nodes| {
-            let epoch = latest_epoch(nodes);
             node.inherit(&nodes[number]);
             let before = std::mem::replace(&mut nodes[number], node);
             self.record_outage(nodes);
-            // After an upgrade, the region can take what it could not before.
-            let is_upgraded = before.acts && nodes[number].feature_level > before.feature_level;
-            if latest_epoch(nodes) > epoch || is_upgraded {
-                self.returns.fetch_add(1, Ordering::Relaxed);
-            }
             let node = &nodes[number];
             if before.problem != node.problem {
                 let (region, url) = (&self.name, &self.urls[number]);
@@ -299,6 +302,11 @@ impl Region {
         loop {
             self.refresh(number, &http).await;
             nodes.mark_unchanged();
+            // No request waits for the witness.
+            if self.is_witness {
+                tokio::time::sleep(CHECK_INTERVAL).await;
+                continue;
+            }
             tokio::time::sleep(SEARCH_INTERVAL).await;
             if self.acts() {
                 // If another node fails, this one may be taking over.
@@ -312,7 +320,17 @@ impl Region {
         let began = Instant::now();
         let response = http.get(url).timeout(CHECK_TIMEOUT).send().await.map_err(|error| cause(&error))?;
         let (round_trip, acts) = (began.elapsed(), response.status().is_success());
-        let health: Activity = response.json().await.map_err(|error| cause(&error))?;
+        let body = response.bytes().await.map_err(|error| cause(&error))?;
+        let health: Activity = match serde_json::from_slice(&body) {
+            Ok(health) => health,
+            Err(error) => {
+                let problem: api::Problem = serde_json::from_slice(&body).unwrap_or_default();
+                return match problem.code == api::error::UNAVAILABLE.name {
+                    true => Ok(Node { is_new: true, ..Node::silent(problem.detail) }),
+                    false => Err(format!("unexpected response: {error}")),
+                };
+            }
+        };
         if health.region != self.number.0 && !self.is_witness {
             return Err(format!("it holds region {}, not {}", health.region, self.number.0));
         }

@@ -30,7 +30,7 @@ use tonic::Status;
 use tower::{ServiceExt as _, util::MapRequestLayer};
 
 use crate::{
-    catalog, certificates, dispatch,
+    certificates, changes, dispatch,
     forward::{self, Outgoing, RETRY_TIMEOUT},
     grpc::{self, is_call},
     moves,
@@ -183,8 +183,8 @@ async fn single_message(
 async fn stream(State(router): State<Arc<Shared>>, request: Request) -> Result<Response, ApiError> {
     Subject::Other(Placement::Nearest).check_path(request.uri().path())?;
     let caller = router.callers.get(request.headers());
-    // This tells which regions the tenant may use. The request could not be repeated after a refusal.
-    catalog::bring_up_to_date(&router, &caller).await;
+    // The request could not be repeated after a refusal.
+    changes::learn_regions(&router, &caller).await;
     let region = router.topology.named(request.headers())?.unwrap_or_else(|| router.scope(&caller).home());
     forward::stream(&router.clients, region, request, Instant::now() + RETRY_TIMEOUT).await
 }

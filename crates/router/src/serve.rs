@@ -1,6 +1,11 @@
 //! Starts and stops a router.
 
-use std::{io, net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    io,
+    net::{SocketAddr, TcpListener},
+    sync::Arc,
+    time::Duration,
+};
 
 use edge::{
     accept::Gate,
@@ -44,6 +49,8 @@ pub enum StartError {
 #[derive(Debug)]
 pub struct RegionRouter {
     address: SocketAddr,
+    /// For a successor.
+    listener: TcpListener,
     stop: watch::Sender<bool>,
     serving: JoinHandle<()>,
     watching: Vec<JoinHandle<()>>,
@@ -57,6 +64,20 @@ impl RegionRouter {
     /// The address or a certificate is unusable.
     pub async fn start(options: Options) -> Result<Self, StartError> {
         let (listener, address) = listen("listen", options.listen).await?;
+        Self::serve(listener, address, options).await
+    }
+
+    /// Starts a router with other settings on the port of this one, so that no connection is refused while this one
+    /// stops. `options.listen` does not count.
+    ///
+    /// # Errors
+    ///
+    /// A certificate is unusable.
+    pub async fn successor(&self, options: Options) -> Result<Self, StartError> {
+        Self::serve(self.listener.try_clone()?, self.address, options).await
+    }
+
+    async fn serve(listener: TcpListener, address: SocketAddr, options: Options) -> Result<Self, StartError> {
         let topology = topology(&options)?;
         let witness = (!options.witness.is_empty()).then(|| {
             let mut witness = Region::new("witness", RegionId(0), options.witness.clone());
@@ -95,8 +116,9 @@ impl RegionRouter {
         });
         let edge = Edge::new(&options.hosts, "").behind(options.proxies.clone()).open_to(options.cors);
         let gate = Gate::behind("http", options.limits, options.proxies);
-        let serving = serve_http(listener, tls, gate, routes(shared, edge, options.secret), stopping)?;
-        Ok(Self { address, stop, serving, watching })
+        let serving =
+            serve_http(listener.try_clone()?, tls, gate, routes(shared, edge, options.secret), stopping)?;
+        Ok(Self { address, listener, stop, serving, watching })
     }
 
     /// Address that the router listens on.
@@ -107,6 +129,7 @@ impl RegionRouter {
 
     /// Stops once the requests in flight are answered, or after `timeout`.
     pub async fn stop(self, timeout: Duration) {
+        drop(self.listener);
         self.stop.send_replace(true);
         let abort = self.serving.abort_handle();
         if tokio::time::timeout(timeout, self.serving).await.is_err() {

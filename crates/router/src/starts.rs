@@ -1,4 +1,7 @@
 //! Chooses the region of a new session.
+//!
+//! In a world, that is the nearest one, whose node may name another. Where nodes do not place names, the router does: a
+//! lock is in the home, and a key in the region that it selects.
 
 use std::{sync::Arc, time::Duration};
 
@@ -19,15 +22,29 @@ use crate::{
     topology::Scope,
 };
 
-/// Sends a start that names no region to the one that its keys select, or else to the nearest.
+/// Sends a start that names no region.
 pub(crate) async fn send(
     router: &Shared,
     caller: &Caller,
     keys: &StartKeys,
     request: &Outgoing,
 ) -> Result<Response, ApiError> {
+    let response = send_first(router, caller, keys, request).await?;
+    router.follow(caller, request, response).await
+}
+
+async fn send_first(
+    router: &Shared,
+    caller: &Caller,
+    keys: &StartKeys,
+    request: &Outgoing,
+) -> Result<Response, ApiError> {
     let scope = router.scope(caller);
-    if let Some(lock) = &keys.lock {
+    let name = keys.idempotency.as_deref().and_then(headers::region_in_key);
+    let region =
+        name.and_then(|name| router.topology.find(name)).filter(|region| scope.contains(region.number));
+    let places_names = || region.unwrap_or_else(|| scope.nearest()).places_names();
+    if let Some(lock) = keys.lock.as_ref().filter(|_| !places_names()) {
         // Only the home sees the locks of schedules and of workflows that use memory. But without a configured one,
         // locks may be held where release 0.3 has put them.
         let region = if router.topology.home.is_some() {
@@ -37,19 +54,26 @@ pub(crate) async fn send(
         };
         return router.send(caller, region, request, RETRY_TIMEOUT).await;
     }
-    let Some(key) = &keys.idempotency else {
-        for region in scope.by_distance() {
+    let Some(name) = name else {
+        if let Some(key) = keys.idempotency.as_ref().filter(|_| !places_names()) {
+            return or_home(
+                router,
+                caller,
+                region_of_key(router, &scope, key).await?,
+                request,
+                RETRY_TIMEOUT,
+            )
+            .await;
+        }
+        // A region that does not place names would not find a key that was used in another.
+        let may_take = |region: &&Arc<Region>| keys.idempotency.is_none() || region.places_names();
+        for region in scope.by_distance().into_iter().filter(may_take) {
             if let Some(response) = unless_down(router, caller, region, request).await? {
                 return Ok(response);
             }
         }
         return or_home(router, caller, scope.nearest(), request, RETRY_TIMEOUT).await;
     };
-    let Some(name) = headers::region_in_key(key) else {
-        return or_home(router, caller, region_of_key(router, &scope, key).await?, request, RETRY_TIMEOUT)
-            .await;
-    };
-    let region = router.topology.find(name).filter(|region| scope.contains(region.number));
     if let Some(region) = region
         && let Some(response) = unless_down(router, caller, region, request).await?
     {
@@ -91,7 +115,7 @@ async fn unless_down(
     }
 }
 
-/// Sends a start to a region, and to the home instead if its workflow needs the memory there.
+/// Sends a start to a region, and to the home instead if it needs a name that can only be there.
 async fn or_home(
     router: &Shared,
     caller: &Caller,
@@ -106,7 +130,9 @@ async fn or_home(
     let response =
         router.send(caller, region, &request.with_header(headers::AWAY, 1), unsent_timeout).await?;
     // A region that the tenant may not use refuses too. Then its keys select another one.
-    if has_code(&response, error::WRONG_REGION) && router.scope(caller).contains(region.number) {
+    let needs_home =
+        has_code(&response, error::WRONG_REGION) && !response.headers().contains_key(headers::LIVES_IN);
+    if needs_home && router.scope(caller).contains(region.number) {
         return router.send(caller, home, request, RETRY_TIMEOUT).await;
     }
     Ok(response)

@@ -5,6 +5,7 @@ use std::{sync::Arc, time::Duration};
 use api::{
     CODES, Problem,
     error::{self, ApiError},
+    headers,
 };
 use axum::{
     http::{Method, header},
@@ -19,7 +20,7 @@ use tokio::{sync::watch, time::Instant};
 use crate::{
     callers::{Caller, Callers},
     cutoff,
-    forward::{Clients, ELECTION_TIMEOUT, Outgoing, is_success, is_unavailable},
+    forward::{Clients, ELECTION_TIMEOUT, Outgoing, RETRY_TIMEOUT, is_success, is_unavailable},
     latency::Latency,
     metrics::Metrics,
     plan::Transport,
@@ -29,6 +30,9 @@ use crate::{
 
 /// Maximum size of a response that the router reads. A page has at most 500 sessions.
 const RESPONSE_BYTES_MAX: usize = 64 << 20;
+/// Maximum number of further regions that a request is sent to: that of its lock, that of its key, and one more for
+/// each if it has just moved.
+const REDIRECTS_MAX: usize = 4;
 
 /// Router state shared by all handlers.
 pub(crate) struct Shared {
@@ -38,7 +42,7 @@ pub(crate) struct Shared {
     pub(crate) world: Option<String>,
     pub(crate) clients: Clients,
     pub(crate) callers: Callers,
-    /// The region of a caller's namespace or schedule, by its path, and until when that may be assumed.
+    /// The region of a caller's name that nodes do not place, by its path, and until when that may be assumed.
     pub(crate) names: Cache<(u128, String), (RegionId, Instant)>,
     pub(crate) metrics: Metrics,
     pub(crate) latency: Arc<Latency>,
@@ -96,21 +100,52 @@ impl Shared {
         }))
     }
 
+    /// Sends a request on for as long as a node answers that one of its names lives in another region.
+    pub(crate) async fn follow(
+        &self,
+        caller: &Caller,
+        request: &Outgoing,
+        mut response: Response,
+    ) -> Result<Response, ApiError> {
+        for _ in 0..REDIRECTS_MAX {
+            let number =
+                response.headers().get(headers::LIVES_IN).and_then(|value| value.to_str().ok()?.parse().ok());
+            let Some(region) = number.and_then(|number| self.topology.region(RegionId(number)).ok()) else {
+                return Ok(response);
+            };
+            response = Box::pin(self.send(caller, region, request, RETRY_TIMEOUT)).await?;
+        }
+        if response.headers().contains_key(headers::LIVES_IN) {
+            return Err(ApiError::new(
+                error::UNAVAILABLE,
+                "a name of the request is changing its region; retry it",
+            ));
+        }
+        Ok(response)
+    }
+
     /// Sends a request to all regions of a caller. One that is known to be down costs no wait.
     pub(crate) async fn gather(&self, caller: &Caller, request: &Outgoing) -> Gathered<'_> {
-        let regions = self.scope(caller).home_first();
+        let operation = request.plan().operation;
+        let (regions, ignores_residency) =
+            (self.scope(caller).reach(operation), operation.ignores_residency());
         let answers = regions.iter().map(|region| self.send(caller, region, request, ELECTION_TIMEOUT));
         let answers = join_all(answers).await;
         let mut gathered = Gathered { responses: Vec::new(), missing: Vec::new(), refusal: None };
         // The answers may have shown that the tenant is kept within fewer regions.
         let scope = self.scope(caller);
-        for (region, answer) in
-            regions.into_iter().zip(answers).filter(|(region, _)| scope.contains(region.number))
+        for (region, answer) in regions
+            .into_iter()
+            .zip(answers)
+            .filter(|(region, _)| ignores_residency || scope.contains(region.number))
         {
             match answer {
                 Ok(response) if is_success(&response) => gathered.responses.push((region, response)),
                 Ok(response) if !is_unavailable(&response) => {
-                    gathered.refusal.get_or_insert(response);
+                    // Release 0.4 refuses every request outside the tenant's regions.
+                    if scope.contains(region.number) {
+                        gathered.refusal.get_or_insert(response);
+                    }
                 }
                 _ => gathered.missing.push(region.name.clone()),
             }
@@ -144,5 +179,5 @@ pub(crate) async fn read_json<T: DeserializeOwned>(response: Response) -> Result
     }
     let Problem { code, detail, retry_after_ms, .. } = serde_json::from_slice(&body).map_err(unreadable)?;
     let code = CODES.iter().copied().find(|known| known.name == code).unwrap_or(error::INTERNAL);
-    Err(ApiError { code, detail, retry_after_ms })
+    Err(ApiError { code, detail, retry_after_ms, lives_in: None })
 }

@@ -12,7 +12,8 @@ use api::{
 };
 
 use crate::{
-    node::{Node, acting, latest_epoch},
+    node::{Node, acting, drained, latest_epoch},
+    quorums::{Votes, newcomer_problems},
     regions::Region,
     topology::Topology,
 };
@@ -36,17 +37,28 @@ pub(crate) fn list(topology: &Topology, witness: Option<&Region>, world: Option<
         problems.extend(region_problems(&status, &region.nodes()));
         regions.push(status);
     }
-    let all = topology.regions.iter().map(|region| &**region).chain(witness).flat_map(Region::nodes);
-    let differing = all.filter_map(|node| {
+    let all: Vec<Node> =
+        topology.regions.iter().map(|region| &**region).chain(witness).flat_map(Region::nodes).collect();
+    let differing = all.iter().filter_map(|node| {
         let activity = node.current()?;
         activity.machine.clone().filter(|_| world.is_some() && activity.world.as_deref() != world)
     });
     let differing_machines = differing.collect::<BTreeSet<_>>().into_iter().collect();
+    let outdated = all.iter().filter_map(Node::current).filter(|activity| activity.awaits_restart);
+    let outdated: BTreeSet<&str> = outdated.filter_map(|activity| activity.machine.as_deref()).collect();
+    if !outdated.is_empty() {
+        problems.push(format!(
+            "nodes on {} have yet to restart for the changed world's file: `up` does that once the others can spare \
+             them",
+            Vec::from_iter(outdated).join(", ")
+        ));
+    }
     let witness = witness.map(|witness| {
         let nodes = witness.nodes();
-        copy_status(&nodes.iter().collect::<Vec<_>>(), None)
+        let names: Vec<&str> = topology.regions.iter().map(|region| region.name.as_str()).collect();
+        problems.extend(witness_problems(&nodes, &names));
+        copy_status(&nodes.iter().collect::<Vec<_>>(), None, &[])
     });
-    problems.extend(witness.as_ref().and_then(witness_problem));
     RegionList {
         here: topology.here.name.clone(),
         regions,
@@ -82,7 +94,8 @@ fn region_status(region: &Region, takes_keys: bool) -> RegionStatus {
     }
 }
 
-fn copies(nodes: &[Node]) -> Vec<CopyStatus> {
+/// The nodes of each cluster.
+fn clusters(nodes: &[Node]) -> Vec<Vec<&Node>> {
     let mut clusters: BTreeMap<Option<&str>, Vec<&Node>> = BTreeMap::new();
     for node in nodes {
         // The location comes first, because a cluster that rejoins gets a new id.
@@ -95,13 +108,18 @@ fn copies(nodes: &[Node]) -> Vec<CopyStatus> {
         });
         clusters.entry(cluster).or_default().push(node);
     }
+    clusters.into_values().collect()
+}
+
+fn copies(nodes: &[Node]) -> Vec<CopyStatus> {
+    let (epoch, drained) = (latest_epoch(nodes), drained(nodes));
     let mut copies: Vec<_> =
-        clusters.values().map(|cluster| copy_status(cluster, latest_epoch(nodes))).collect();
+        clusters(nodes).iter().map(|cluster| copy_status(cluster, epoch, &drained)).collect();
     copies.sort_by_key(|copy| (copy.state != CopyState::OWNER, copy.location.is_none()));
     copies
 }
 
-fn copy_status(nodes: &[&Node], latest_epoch: Option<u64>) -> CopyStatus {
+fn copy_status(nodes: &[&Node], latest_epoch: Option<u64>, drained: &[String]) -> CopyStatus {
     let known = || nodes.iter().filter_map(|node| node.activity.as_deref());
     let answers = || nodes.iter().filter_map(|node| node.current());
     let states: Vec<_> = answers().map(|activity| state(activity, latest_epoch)).collect();
@@ -117,8 +135,12 @@ fn copy_status(nodes: &[&Node], latest_epoch: Option<u64>) -> CopyStatus {
         (answers().filter_map(|activity| activity.cut_off_ms).max(), behind_ms)
     };
     let releases = answers().filter_map(|activity| activity.release.clone());
+    let (location, votes) = (known().find_map(|activity| activity.location.clone()), Votes::count(nodes));
     CopyStatus {
-        location: known().find_map(|activity| activity.location.clone()),
+        drained: location.as_ref().is_some_and(|location| drained.contains(location)),
+        location,
+        voters: votes.voters,
+        working: votes.working.len(),
         state,
         silent_ms,
         behind_ms,
@@ -169,6 +191,27 @@ fn region_problems(status: &RegionStatus, nodes: &[Node]) -> Vec<String> {
     if nodes.iter().filter_map(Node::current).any(|activity| activity.witness_unreachable) {
         problems.push(format!("a cluster of region {name} cannot use its witness"));
     }
+    if owners().any(|activity| activity.alone) {
+        problems.push(format!(
+            "the owner of region {name} goes on without a standby, so its loss would lose acknowledged changes: bring \
+             a standby back"
+        ));
+    }
+    for cluster in clusters(nodes) {
+        let location = cluster.iter().find_map(|node| node.last_location());
+        let copy =
+            format!("the copy of {name}{}", location.map(|at| format!(" in {at}")).unwrap_or_default());
+        let votes = Votes::count(&cluster);
+        // One that does not work at all is reported above.
+        problems.extend(votes.lack_of_spare(&copy).filter(|_| !votes.working.is_empty()));
+        problems.extend(votes.outsider_problems(&copy));
+        // A restored cluster says there why it is not the owner yet.
+        let answers = cluster.iter().filter_map(|node| node.current());
+        let waiting = answers.filter(|activity| activity.role == api::standby::ClusterRole::CHANGING);
+        let reasons: BTreeSet<&String> = waiting.flat_map(|activity| &activity.errors).collect();
+        problems.extend(reasons.into_iter().map(|reason| format!("{copy}: {reason}")));
+    }
+    problems.extend(newcomer_problems(nodes, &format!("a copy of {name}")));
     problems
 }
 
@@ -184,12 +227,16 @@ fn explain(state: &CopyState) -> &str {
     }
 }
 
-/// The loss of a region may take a node of the witness with it.
-fn witness_problem(witness: &CopyStatus) -> Option<String> {
-    let CopyStatus { nodes, answering, .. } = *witness;
-    let has_spare = answering == nodes || answering.saturating_sub(1) > nodes / 2;
-    let is_safe = has_spare && witness.state == CopyState::OWNER;
-    (!is_safe).then(|| format!("the witness has no node to spare: {answering} of {nodes} answer"))
+/// Why the witness might not survive the loss of one of these regions, or of one of its nodes.
+fn witness_problems(nodes: &[Node], regions: &[&str]) -> Vec<String> {
+    let (votes, name) = (Votes::count(&nodes.iter().collect::<Vec<_>>()), "the witness");
+    let mut problems = Vec::from_iter(votes.dependence_on(regions).or_else(|| votes.lack_of_spare(name)));
+    problems.extend(votes.outsider_problems(name));
+    // During an upgrade, new nodes wait for those of the regions that still run release 0.4.
+    if votes.working.iter().all(|voter| voter.voters.is_some()) {
+        problems.extend(newcomer_problems(nodes, name));
+    }
+    problems
 }
 
 #[cfg(test)]
@@ -227,6 +274,19 @@ mod tests {
             ["only 1 of the 2 standbys of region r1 follows it"]
         );
         assert_eq!(problems(vec![node(1, json!({}))]), ["no standby follows region r1"]);
+    }
+
+    #[test]
+    fn a_node_that_is_no_member_or_no_spare_is_a_problem() {
+        let voter = || node(1, json!({"location": "eu", "clusters": 2, "voters": 3}));
+        let problems = |third| {
+            list(&topology(vec![vec![voter(), voter(), third, standby("us", "following")]]), None, None)
+                .problems
+        };
+        assert_eq!(problems(voter()), [""; 0]);
+        let found = problems(Node { is_new: true, ..Node::silent(String::new()) });
+        assert!(found[0].starts_with("the copy of r1 in eu has no node to spare: 2 of its 3"), "{found:?}");
+        assert!(found[1].starts_with("a node is not a member of a copy of r1"), "{found:?}");
     }
 
     #[tokio::test(start_paused = true)]

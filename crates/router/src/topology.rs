@@ -1,8 +1,8 @@
-//! Chooses among regions: the home of names, the region of a key, and the nearest one.
+//! Chooses among regions: the nearest one, and the home. Where nodes do not place names, also the region of a key.
 
 use std::{sync::Arc, time::Duration};
 
-use api::{ApiError, REGION_HEADER};
+use api::{ApiError, Operation, REGION_HEADER};
 use axum::http::HeaderMap;
 use ids::RegionId;
 use sha2::{Digest as _, Sha256};
@@ -18,7 +18,7 @@ pub(crate) struct Topology {
     /// Sorted by name.
     pub(crate) regions: Vec<Arc<Region>>,
     pub(crate) here: Arc<Region>,
-    /// The home of names, if it is configured.
+    /// The home, if it is configured.
     pub(crate) home: Option<RegionId>,
     /// The regions that keys select, if they are configured.
     pub(crate) keys: Option<Vec<RegionId>>,
@@ -58,11 +58,6 @@ impl Topology {
         self.keys.as_ref().map_or_else(|| !self.is_added(region), |keys| keys.contains(&region.number))
     }
 
-    /// A number that grows whenever any region may have missed a change.
-    pub(crate) fn returns(&self) -> u64 {
-        self.regions.iter().map(|region| region.returns()).sum()
-    }
-
     /// The regions with these numbers, or all if none of them has one.
     pub(crate) fn scope(&self, numbers: &[RegionId]) -> Scope<'_> {
         let mut regions: Vec<_> =
@@ -100,7 +95,7 @@ impl<'a> Scope<'a> {
         if keyed.is_empty() { self.regions.clone() } else { keyed }
     }
 
-    /// The region that holds schedules, memory and locks.
+    /// The region that holds schedules, and all other names unless nodes place them.
     pub(crate) fn home(&self) -> &'a Arc<Region> {
         let configured =
             self.regions.iter().copied().find(|region| Some(region.number) == self.topology.home);
@@ -127,6 +122,13 @@ impl<'a> Scope<'a> {
         let mut acting: Vec<_> = open.filter_map(distance).collect();
         acting.sort_by_key(|(distance, _)| *distance);
         acting.into_iter().map(|(_, region)| region).collect()
+    }
+
+    /// All regions that an operation may concern: those of [`Self::home_first`], and then the others if it only reads,
+    /// stops or deletes what the tenant has left there.
+    pub(crate) fn reach(&self, operation: Operation) -> Vec<&'a Arc<Region>> {
+        let others = self.topology.regions.iter().filter(|region| !self.contains(region.number));
+        self.home_first().into_iter().chain(others.filter(|_| operation.ignores_residency())).collect()
     }
 
     /// The nearest region that takes new sessions. If none does, the one to wait for.

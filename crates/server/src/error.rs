@@ -34,6 +34,20 @@ pub enum StartError {
     /// The data directory is new, and the configuration neither founds nor joins a cluster.
     #[error("{} is a new data directory: create a cluster with --found, join one with --join HOST:PORT,…, or copy the one in [partner] with --standby", .0.display())]
     NewDirectory(std::path::PathBuf),
+    /// The data belongs to another region than the configuration names.
+    #[error(
+        "{} is for the sessions of region {found}, but node.region is {configured}: restore a backup of that region \
+         with `orchestra backup restore --region {configured}`, or correct the directory, node.join or node.region",
+        path.display()
+    )]
+    OtherRegion {
+        /// The data directory.
+        path: std::path::PathBuf,
+        /// The region of its data, or of the cluster that it would join.
+        found: u16,
+        /// The region in the configuration.
+        configured: u16,
+    },
     /// The connection to the other cluster of a pair is misconfigured.
     #[error("configuration: {0}")]
     Partner(String),

@@ -1,6 +1,6 @@
 //! What tenants have spent on models, and their monthly budgets. The engine enforces those.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc};
 
 use api::{
     ApiError, Result,
@@ -11,8 +11,9 @@ use machine::{
     Command, Month, TenantBudget, Usage, limits::NAME_BYTES_MAX, tenant_budget, tenant_spend,
     tenants_with_budget, tenants_with_spend,
 };
+use shares::Shares;
 
-use crate::{errors, shards::Shards};
+use crate::{errors, shards::Shards, world};
 
 /// Which tenants to list.
 #[derive(Debug, Clone, Copy)]
@@ -29,13 +30,14 @@ pub enum Tenants<'a> {
 #[derive(Debug)]
 pub struct Budgets {
     shards: Shards,
+    shares: Arc<Shares>,
 }
 
 impl Budgets {
     /// Creates the service.
     #[must_use]
-    pub fn new(shards: Shards) -> Self {
-        Self { shards }
+    pub fn new(shards: Shards, shares: Arc<Shares>) -> Self {
+        Self { shards, shares }
     }
 
     /// Lists spend and budgets, with everything that was acknowledged before.
@@ -50,7 +52,7 @@ impl Budgets {
         Ok(BudgetList { budgets: self.local(tenants)?, missing_regions: Vec::new() })
     }
 
-    /// Spend and budgets as this node has them.
+    /// Spend and budgets as this node has them, with what it has heard of other regions.
     ///
     /// # Errors
     ///
@@ -69,7 +71,7 @@ impl Budgets {
             }
         };
         let balance = |tenant: String| {
-            let [spent, before] = [month, month.previous()].map(|month| {
+            let [mut spent, before] = [month, month.previous()].map(|month| {
                 let mut sum = Usage::default();
                 for view in &views {
                     sum += tenant_spend(view, month, &tenant);
@@ -77,10 +79,13 @@ impl Budgets {
                 sum
             });
             let budget = tenant_budget(&catalog, &tenant);
+            let elsewhere = self.shares.spent_elsewhere(month, &tenant);
+            spent += elsewhere.unwrap_or_default();
             TenantBalance {
                 tenant,
                 month: month.to_string(),
                 spent: spent.into(),
+                spent_elsewhere: elsewhere.map(Into::into),
                 spent_last_month: before.into(),
                 cost_microusd: budget.map(|budget| budget.cost_microusd).filter(|limit| *limit > 0),
                 tokens: budget.map(|budget| budget.tokens).filter(|limit| *limit > 0),
@@ -102,14 +107,7 @@ impl Budgets {
     ///
     /// The request is invalid, or the change cannot be committed.
     pub async fn change(&self, tenant: String, request: &SetBudgetRequest) -> Result<()> {
-        let catalog = self.shards.group(ShardId(0))?;
-        self.shards.read(catalog).await?;
-        let before = {
-            let view = catalog.latest();
-            let budget = tenant_budget(&view, &tenant);
-            view.check().map(|()| budget).map_err(errors::storage)?
-        };
-        self.set(tenant, Some(request.budget(before)?)).await
+        self.update(&tenant, |before| request.budget(before).map(Some)).await
     }
 
     /// Sets the budget of a tenant, or removes it.
@@ -118,11 +116,26 @@ impl Budgets {
     ///
     /// The name is too long, or the change cannot be committed.
     pub async fn set(&self, tenant: String, budget: Option<TenantBudget>) -> Result<()> {
+        self.update(&tenant, |_| Ok(budget)).await
+    }
+
+    /// Replaces the budget of a tenant with what `after` makes of it.
+    pub(crate) async fn update(
+        &self,
+        tenant: &str,
+        after: impl Fn(Option<TenantBudget>) -> Result<Option<TenantBudget>>,
+    ) -> Result<()> {
         if tenant.len() > NAME_BYTES_MAX {
             let detail = format!("tenant: expected at most {NAME_BYTES_MAX} bytes, found {}", tenant.len());
             return Err(ApiError::invalid(detail));
         }
         let catalog = self.shards.group(ShardId(0))?;
-        self.shards.propose(catalog, Command::LimitTenant { tenant, budget }).await.map(drop)
+        let command = || {
+            let view = catalog.latest();
+            let before = tenant_budget(&view, tenant);
+            view.check().map_err(errors::storage)?;
+            Ok(Command::LimitTenant { tenant: tenant.into(), budget: after(before)? })
+        };
+        world::change(&self.shards, command).await
     }
 }

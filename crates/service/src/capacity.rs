@@ -127,7 +127,7 @@ impl Capacity {
             let Usage { name, used, limit } = full;
             let detail = format!("{used} {name}; the limit in [capacity] is {limit}");
             let retry_after_ms = Some(RETRY_AFTER_MS);
-            return Err(ApiError { code: error::CAPACITY_EXCEEDED, detail, retry_after_ms });
+            return Err(ApiError { code: error::CAPACITY_EXCEEDED, detail, retry_after_ms, lives_in: None });
         }
         if let Some((_, sessions)) = self.sessions.lock().as_mut() {
             *sessions += 1;

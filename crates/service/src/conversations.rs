@@ -7,16 +7,18 @@ use api::{
     conversations::{Conversation, ConversationPage, Exchange, ExchangePage, ExchangesQuery, PAGE_MAX},
 };
 use consensus::Group;
+use futures_util::future::{try_join, try_join_all};
 use ids::ShardId;
 use machine::{
-    Command, ConversationRow, Durability, Key, Read, Row, conversation_lock, hash, limits, read_conversation,
-    read_exchange,
+    Command, ConversationRow, Durability, Key, Name, NameKind, Read, Row, conversation_lock, limits,
+    read_conversation, read_exchange,
 };
 use serde_json::Value;
 
 use crate::{
     errors,
     large_values::read_in_turn,
+    names::Names,
     session_store::SessionStore,
     shards::Shards,
     show::{PAGE_BYTES, TEXT_BYTES_MAX, shorten},
@@ -27,6 +29,7 @@ use crate::{
 pub struct Conversations {
     pub(crate) shards: Shards,
     pub(crate) store: SessionStore,
+    pub(crate) names: Names,
 }
 
 impl Conversations {
@@ -42,11 +45,12 @@ impl Conversations {
         let geo = rows.iter().filter(|(_, row)| row.durability == Durability::Geo);
         let shards: BTreeSet<ShardId> =
             geo.map(|(name, _)| self.shard_of_conversation(tenant, name)).collect();
-        for shard in shards {
-            self.store.until_all_durable(self.shards.group(shard)?).await?;
-        }
+        let copies = shards
+            .into_iter()
+            .map(|shard| async move { self.store.until_all_durable(self.shards.group(shard)?).await });
+        try_join(try_join_all(copies), self.shards.until_all_copied()).await?;
         let conversations = rows.into_iter().map(|(name, row)| Conversation::new(name, &row)).collect();
-        Ok(ConversationPage { conversations, next_cursor })
+        Ok(ConversationPage { conversations, next_cursor, missing_regions: Vec::new() })
     }
 
     /// A conversation.
@@ -76,14 +80,17 @@ impl Conversations {
         let command =
             Command::DeleteConversation { tenant: tenant.to_owned(), name: name.to_owned(), id: row.id };
         self.shards.propose(group, command).await?;
-        if row.durability == Durability::Geo { self.store.until_all_durable(group).await } else { Ok(()) }
+        if row.durability == Durability::Geo {
+            self.store.until_all_durable(group).await?;
+        }
+        self.names.give_up(&name_of(tenant, name)).await;
+        Ok(())
     }
 
-    /// Reads the row of a conversation, and waits until it is as durable as its sessions.
+    /// Reads the row of a conversation, and waits until that cannot be lost. Refuses one of another region.
     async fn find(&self, tenant: &str, name: &str) -> Result<(&Group, Option<ConversationRow>)> {
         check_name(name).map_err(ApiError::invalid)?;
-        let group = self.shards.group(self.shard_of_conversation(tenant, name))?;
-        self.shards.read(group).await?;
+        let group = self.names.locate(&name_of(tenant, name)).await?;
         let row = {
             let view = group.latest();
             let row = read_conversation(&view, tenant, name);
@@ -92,13 +99,19 @@ impl Conversations {
         };
         if row.is_some_and(|row| row.durability == Durability::Geo) {
             self.store.until_all_durable(group).await?;
+        } else {
+            self.shards.until_copied(group).await?;
         }
         Ok((group, row))
     }
 
     fn shard_of_conversation(&self, tenant: &str, name: &str) -> ShardId {
-        self.shards.shard_of(hash(&[tenant, &conversation_lock(name)]))
+        self.shards.shard_of(name_of(tenant, name).shard_hash())
     }
+}
+
+fn name_of(tenant: &str, conversation: &str) -> Name {
+    Name::new(NameKind::Lock, tenant, &conversation_lock(conversation))
 }
 
 /// Checks the name of a conversation, which is part of a URL and of the key of a lock.

@@ -13,16 +13,25 @@ pub(crate) fn request(error: RequestError) -> ApiError {
 
 pub(crate) fn propose(error: ProposeError) -> ApiError {
     match error {
-        ProposeError::Overloaded { retry_after_ms } => {
-            ApiError { code: OVERLOADED, detail: error.to_string(), retry_after_ms: Some(retry_after_ms) }
-        }
-        ProposeError::WritesStopped { ref reason } => {
-            ApiError { code: WRITES_STOPPED, detail: reason.clone(), retry_after_ms: Some(1_000) }
-        }
+        ProposeError::Overloaded { retry_after_ms } => ApiError {
+            code: OVERLOADED,
+            detail: error.to_string(),
+            retry_after_ms: Some(retry_after_ms),
+            lives_in: None,
+        },
+        ProposeError::WritesStopped { ref reason } => ApiError {
+            code: WRITES_STOPPED,
+            detail: reason.clone(),
+            retry_after_ms: Some(1_000),
+            lives_in: None,
+        },
         ProposeError::NotOwner => ApiError::standby(),
-        ProposeError::NotLeader { .. } | ProposeError::Unknown | ProposeError::Stopped => {
-            ApiError { code: UNAVAILABLE, detail: error.to_string(), retry_after_ms: Some(200) }
-        }
+        ProposeError::NotLeader { .. } | ProposeError::Unknown | ProposeError::Stopped => ApiError {
+            code: UNAVAILABLE,
+            detail: error.to_string(),
+            retry_after_ms: Some(200),
+            lives_in: None,
+        },
     }
 }
 

@@ -15,7 +15,7 @@ use ids::ShardId;
 use machine::{Command, NodeKind, QueueLimit, Read as _, limits::NAME_BYTES_MAX};
 use workers::{QueueKey, TaskId, WorkerEntry, Workers};
 
-use crate::{demand, errors, shards::Shards};
+use crate::{demand, errors, shards::Shards, world};
 
 /// How long a scrape waits for the queues of other nodes. A silent node must not cost the others their metrics.
 const DEMAND_TIMEOUT: Duration = Duration::from_millis(500);
@@ -117,7 +117,11 @@ impl Queues {
             }
         }
         for (key, limit) in self.queue_limits(Some(tenant))? {
+            let shares = self.workers.shares();
+            let elsewhere = shares.are_in_effect().then(|| shares.elsewhere(&key.resource()).unwrap_or(0));
             let queue = queues.entry(key.queue).or_default();
+            queue.running += elsewhere.unwrap_or(0);
+            queue.running_elsewhere = elsewhere;
             queue.limit = Some(limit.tasks);
             queue.per_ms = (limit.per_ms > 0).then_some(limit.per_ms);
         }
@@ -145,11 +149,12 @@ impl Queues {
             let detail = format!("name: expected at most {NAME_BYTES_MAX} bytes, found {}", queue.len());
             return Err(ApiError::invalid(detail));
         }
-        let group = self.shards.group(ShardId(0))?;
-        self.shards.read(group).await?;
-        let before = self.queue_limits(Some(&tenant))?.into_iter().find(|(key, _)| key.queue == queue);
-        let limit = request.queue_limit(before.map(|(_, limit)| limit))?;
-        self.shards.propose(group, Command::LimitQueue { tenant, queue, limit }).await.map(drop)
+        let command = || {
+            let before = self.queue_limits(Some(&tenant))?.into_iter().find(|(key, _)| key.queue == queue);
+            let limit = request.queue_limit(before.map(|(_, limit)| limit))?;
+            Ok(Command::LimitQueue { tenant: tenant.clone(), queue: queue.clone(), limit })
+        };
+        world::change(&self.shards, command).await
     }
 
     /// The limits of one tenant's queues or of all, as this node has them.

@@ -1,6 +1,6 @@
 //! The parts of the API of sessions, and how they are wired. Handlers call the part that they need.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use engine::{Services, StepGate};
 use parking_lot::Mutex;
@@ -14,6 +14,7 @@ use crate::{
     conversations::Conversations,
     histories::Histories,
     large_values::LargeValues,
+    names::Names,
     openai::OpenAi,
     quotas::Quotas,
     reads::Reads,
@@ -30,7 +31,7 @@ use crate::{
 /// What [`Sessions`] needs of its node, apart from other services.
 #[derive(Debug)]
 pub struct Options {
-    /// Whether sessions can survive the loss of any cluster.
+    /// Whether three clusters and a witness hold the sessions.
     pub has_geo: bool,
     /// Limits the starts that wait, and the streams of events.
     pub wait_limit: WaitLimit,
@@ -40,6 +41,8 @@ pub struct Options {
     pub started: Counter,
     /// Admits new sessions within the quotas of their tenants.
     pub quotas: Arc<Quotas>,
+    /// The numbers of the regions that a tenant is kept within, by tenant.
+    pub residency: BTreeMap<String, Vec<u16>>,
 }
 
 /// The services for the tenants' sessions.
@@ -91,6 +94,7 @@ impl Sessions {
             specs: Arc::clone(&services.specs),
         });
         let steering = Arc::new(Steering {
+            names: starts.names.clone(),
             shards: shards.clone(),
             store: store.clone(),
             workflows: Arc::clone(&workflows),
@@ -143,7 +147,11 @@ impl Sessions {
                 starts: Arc::clone(&starts),
             },
             large_values: starts.large_values.clone(),
-            conversations: Conversations { shards: shards.clone(), store: store.clone() },
+            conversations: Conversations {
+                shards: shards.clone(),
+                store: store.clone(),
+                names: starts.names.clone(),
+            },
             time_skips: TimeSkips { shards, store: store.clone() },
             store,
             starts,
@@ -166,14 +174,16 @@ fn starts(
     if capacity.counts_sessions() {
         options.quotas.want_tallies();
     }
+    let names = Names::new(store.shards.clone(), options.residency.clone());
     let gate: Arc<dyn StepGate> = Arc::new(Gate {
-        shards: store.shards.clone(),
+        names: names.clone(),
         capacity: Arc::clone(capacity),
         quotas: Arc::clone(&options.quotas),
         started: options.started.clone(),
     });
     services.admission.install(&gate);
     Starts {
+        names,
         shards: store.shards.clone(),
         store: store.clone(),
         workflows: Arc::clone(workflows),

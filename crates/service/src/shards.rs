@@ -2,26 +2,46 @@
 
 use std::{sync::Arc, time::Duration};
 
-use api::{ApiError, Result};
-use consensus::{Group, Node};
-use futures_util::{TryFutureExt as _, future::try_join_all};
+use api::{ApiError, Result, error};
+use consensus::{Copied, Group, Node};
+use futures_util::{
+    TryFutureExt as _,
+    future::{Either, try_join_all},
+};
 use ids::{SessionId, ShardId, Timestamp};
-use machine::{Command, Key, Outcome, Read as _, Row};
+use machine::{Command, Key, Outcome, Read as _, Row, ScheduleUpdate};
+use mesh::Mesh;
 use storage::View;
 
 use crate::errors;
+
+/// How long a request waits for another cluster.
+const COPY_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Finds shards, proposes to them and reads them, with the errors of the API. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Shards {
     node: Arc<Node>,
+    mesh: Option<Arc<Mesh>>,
 }
 
 impl Shards {
     /// The shards of a node.
     #[must_use]
     pub fn new(node: Arc<Node>) -> Self {
-        Self { node }
+        Self { node, mesh: None }
+    }
+
+    /// The same shards, in a world with other regions.
+    #[must_use]
+    pub fn with_mesh(self, mesh: Option<Arc<Mesh>>) -> Self {
+        Self { mesh, ..self }
+    }
+
+    /// The other regions, if the node knows any.
+    #[must_use]
+    pub fn mesh(&self) -> Option<&Arc<Mesh>> {
+        self.mesh.as_ref()
     }
 
     /// The node that has these replicas.
@@ -42,7 +62,7 @@ impl Shards {
     }
 
     /// Proposes a command, retrying through elections. This is safe because all ids are minted before the command
-    /// is proposed.
+    /// is proposed. Returns once another cluster has the command, unless that is left to its session.
     pub(crate) async fn propose(&self, group: &Group, command: Command) -> Result<Outcome> {
         match self.propose_any(group, command).await? {
             Outcome::Refused(refusal) => Err(refusal.into()),
@@ -56,8 +76,26 @@ impl Shards {
         group: &'a Group,
         command: Command,
     ) -> impl Future<Output = Result<Outcome>> + 'a {
+        let waits = group.has_copies() && needs_copy(&command);
         // An `async fn` would hold a second copy of the command in the future of every start.
-        self.node.propose(group, command).map_err(errors::request)
+        self.node.propose(group, command).map_err(errors::request).and_then(move |outcome| match waits {
+            true => Either::Left(Box::pin(self.until_copied(group).map_ok(|()| outcome))),
+            false => Either::Right(std::future::ready(Ok(outcome))),
+        })
+    }
+
+    /// Waits until another cluster has all that this node knows of a shard, if the shard is protected. Call it last:
+    /// the response must not contain anything newer.
+    pub(crate) async fn until_copied(&self, group: &Group) -> Result<()> {
+        if group.is_protected() {
+            in_time(group.until_copied(Timestamp(u64::MAX))).await?;
+        }
+        Ok(())
+    }
+
+    /// Like [`Self::until_copied`], for all shards.
+    pub(crate) async fn until_all_copied(&self) -> Result<()> {
+        try_join_all(self.node.groups().values().map(|group| self.until_copied(group))).await.map(drop)
     }
 
     /// Refuses a request that the shard's feature level does not include. `what` begins the error.
@@ -116,4 +154,43 @@ impl Shards {
         let last = found.get(limit).and_then(|_| found.get(limit - 1)).map(|(name, _)| name.clone());
         Ok((found.into_iter().take(limit).map(|(_, of)| of).collect(), last))
     }
+}
+
+/// Whether the proposer of a command waits for another cluster. A command that is not listed does.
+fn needs_copy(command: &Command) -> bool {
+    !matches!(
+        command.without_name(),
+        // The durability of the session decides.
+        Command::StartSession(_)
+            | Command::PutDefinition(_)
+            | Command::ClaimKey { .. }
+            | Command::Signal { .. }
+            | Command::Approve { .. }
+            | Command::Cancel { .. }
+            | Command::Retry { .. }
+            | Command::Resume(_)
+            | Command::Correct { .. }
+            | Command::Import { .. }
+            | Command::ImportSession { .. }
+            | Command::Once { .. }
+            | Command::Schedule { update: ScheduleUpdate::Fire { .. }, .. }
+            // These have to work while no other cluster answers.
+            | Command::SetDegraded(_)
+            | Command::Audit(_)
+            // A new owner proposes these again.
+            | Command::FireTimers
+            | Command::Tally
+            | Command::SetArchiving(_)
+            | Command::Archived(_)
+    )
+}
+
+/// Limits a wait for another cluster, and fails unless the request may be answered.
+pub(crate) async fn in_time(wait: impl Future<Output = Copied>) -> Result<Copied> {
+    let detail = match tokio::time::timeout(COPY_TIMEOUT, wait).await {
+        Ok(copied) if copied.may_proceed() => return Ok(copied),
+        Ok(_) => "this cluster may have been replaced as the owner of the sessions",
+        Err(_) => "no other cluster has confirmed the latest state: see `orchestra standby status`",
+    };
+    Err(ApiError::new(error::NOT_COPIED, detail))
 }

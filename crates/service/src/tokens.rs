@@ -6,13 +6,12 @@ use api::{ApiError, Result, error};
 use consensus::Group;
 use ids::{Digest, ShardId};
 use machine::{
-    Command, Outcome, Refusal, TOKENS_PER_TENANT_MAX, Token, TokenId, TokenRow, TokenUpdate, read_token,
-    read_tokens,
+    Command, TOKENS_PER_TENANT_MAX, Token, TokenId, TokenRow, TokenUpdate, read_token, read_tokens,
 };
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use crate::{errors, shards::Shards};
+use crate::{errors, shards::Shards, world};
 
 /// Interval at which the first uses of the day are recorded.
 const USES_INTERVAL: Duration = Duration::from_secs(2);
@@ -86,12 +85,14 @@ impl StoredTokens {
     ///
     /// The tenant has too many, the secret is that of another token or of a revoked one, or nothing can be committed.
     pub async fn create(&self, token: Token, by: String) -> Result<TokenRow> {
-        let catalog = self.catalog()?;
         let command = Command::Token(TokenUpdate::Create { token: Box::new(token.clone()), by });
-        if let Outcome::Refused(Refusal::TooLarge { .. }) = self.shards.propose_any(catalog, command).await? {
+        world::change(&self.shards, || Ok(command.clone())).await.map_err(|refusal| {
+            if refusal.code != error::TOO_LARGE {
+                return refusal;
+            }
             let detail = format!("the tenant has {TOKENS_PER_TENANT_MAX} valid tokens; revoke one first");
-            return Err(ApiError::new(error::CONFLICT, detail));
-        }
+            ApiError::new(error::CONFLICT, detail)
+        })?;
         let stored = self.get(TokenId::of(&token.digest)).await?;
         stored.filter(|row| row.token == token && row.revoked_at.is_none()).ok_or_else(|| {
             ApiError::new(error::CONFLICT, "sha256: this secret was used for another token; make a new one")
@@ -104,11 +105,12 @@ impl StoredTokens {
     ///
     /// The change cannot be committed.
     pub async fn revoke(&self, id: TokenId) -> Result<()> {
-        self.update(TokenUpdate::Revoke(id)).await
+        world::change(&self.shards, || Ok(Command::Token(TokenUpdate::Revoke(id)))).await
     }
 
-    async fn update(&self, update: TokenUpdate) -> Result<()> {
-        self.shards.propose(self.catalog()?, Command::Token(update)).await.map(drop)
+    /// Each region records the uses of a token for itself.
+    async fn record_use(&self, id: TokenId) -> Result<()> {
+        self.shards.propose(self.catalog()?, Command::Token(TokenUpdate::Use(id))).await.map(drop)
     }
 
     /// Records the days on which tokens are used, until the node stops.
@@ -119,7 +121,7 @@ impl StoredTokens {
                 let used = std::mem::take(&mut *self.used.lock());
                 for id in used {
                     // A standby cannot record anything. Elsewhere, the next use of the token tries again.
-                    if let Err(error) = self.update(TokenUpdate::Use(id)).await {
+                    if let Err(error) = self.record_use(id).await {
                         tracing::debug!(%error, token = %id, "cannot record the use of a token");
                         break;
                     }

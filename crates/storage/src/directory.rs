@@ -258,6 +258,16 @@ impl Directory {
         Ok(Self::check_layout(path)? && !path.join(IDENTITY_FILE).exists())
     }
 
+    /// The identity of a directory, if it has one. Takes no lock.
+    ///
+    /// # Errors
+    ///
+    /// It cannot be read.
+    pub fn identity_at(path: &Path) -> Result<Option<Identity>, Error> {
+        let file = path.join(IDENTITY_FILE);
+        file.exists().then(|| read_identity(&file)).transpose()
+    }
+
     /// Whether the node has yet to become a member of all shards.
     #[must_use]
     pub fn is_joining(&self) -> bool {

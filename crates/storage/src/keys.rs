@@ -6,8 +6,9 @@
 
 use ids::{Digest, NamespaceId, ScopeId, Seq, SessionId, ShardId, StepId, Timestamp};
 use machine::{
-    Key, MemoryTimerKind, Month, TimerKind,
+    Key, MemoryTimerKind, Month, Name, NameKind, TimerKind,
     ledger::{Detail, Span},
+    world::WorldKey,
 };
 
 use crate::Error;
@@ -75,10 +76,16 @@ enum Tag {
     Tenant = 220,
     Tally = 221,
     TallyCursor = 222,
+    World = 225,
     AuditHead = 235,
     AuditSent = 236,
     Audit = 237,
     AuditId = 238,
+    RegionUse = 239,
+    Marker = 240,
+    MarkerReview = 241,
+    Pointer = 242,
+    Directory = 243,
     Tenures = 245,
 }
 
@@ -229,7 +236,16 @@ pub(crate) fn append_key(out: &mut Vec<u8>, key: &Key) {
         Key::Tenant(tenant) => out.tag(Tag::Tenant).text(tenant),
         Key::Tally(tenant) => out.tag(Tag::Tally).text(tenant),
         Key::TallyCursor => out.tag(Tag::TallyCursor),
+        Key::World(WorldKey::Mirror) => out.tag(Tag::World).raw(&[0]),
+        Key::World(WorldKey::Head) => out.tag(Tag::World).raw(&[1]),
+        Key::World(WorldKey::Entry(revision)) => out.tag(Tag::World).raw(&[2]).number(*revision),
+        Key::World(WorldKey::Revision(item)) => out.tag(Tag::World).raw(&[3]).text(item),
+        Key::Marker(name) => out.tag(Tag::Marker).name(name),
+        Key::MarkerReview(at, name) => out.tag(Tag::MarkerReview).number(at.0).name(name),
+        Key::Pointer(id) => out.tag(Tag::Pointer).raw(&id.to_be_bytes()),
+        Key::Directory(kind) => out.tag(Tag::Directory).raw(&[*kind as u8]),
         Key::Tenures => out.tag(Tag::Tenures),
+        Key::RegionUse(month, name) => out.tag(Tag::RegionUse).number(month.0).text(name),
         Key::AuditHead => out.tag(Tag::AuditHead),
         Key::AuditSent => out.tag(Tag::AuditSent),
         Key::Audit(seq) => out.tag(Tag::Audit).number(*seq),
@@ -340,10 +356,22 @@ pub fn decode_key(bytes: &[u8]) -> Option<Key> {
         220 => Key::Tenant(read.text()?),
         221 => Key::Tally(read.text()?),
         222 => Key::TallyCursor,
+        225 => Key::World(match read.take::<1>()? {
+            [0] => WorldKey::Mirror,
+            [1] => WorldKey::Head,
+            [2] => WorldKey::Entry(read.number()?),
+            [3] => WorldKey::Revision(read.text()?),
+            _ => return None,
+        }),
         235 => Key::AuditHead,
         236 => Key::AuditSent,
         237 => Key::Audit(read.number()?),
         238 => Key::AuditId(u128::from_be_bytes(read.take()?)),
+        240 => Key::Marker(read.name()?),
+        241 => Key::MarkerReview(Timestamp(read.number()?), read.name()?),
+        242 => Key::Pointer(u128::from_be_bytes(read.take()?)),
+        243 => Key::Directory(read.one_of(NameKind::ALL)?),
+        239 => Key::RegionUse(Month(read.number()?), read.text()?),
         245 => Key::Tenures,
         _ => return None,
     };
@@ -385,6 +413,10 @@ impl Writer<'_> {
         self.raw(&step.scope.0.to_be_bytes()).raw(&step.node.to_be_bytes())
     }
 
+    fn name(&mut self, name: &Name) -> &mut Self {
+        self.raw(&[name.kind as u8]).text(&name.tenant).text(&name.text)
+    }
+
     fn text(&mut self, text: &str) -> &mut Self {
         for &byte in text.as_bytes() {
             self.0.push(byte);
@@ -419,6 +451,10 @@ impl Reader<'_> {
     fn inner_key(&mut self) -> Option<Key> {
         let bytes = std::mem::take(&mut self.0);
         if bytes.first() == Some(&(Tag::Staged as u8)) { None } else { decode_key(bytes) }
+    }
+
+    fn name(&mut self) -> Option<Box<Name>> {
+        Some(Box::new(Name { kind: self.one_of(NameKind::ALL)?, tenant: self.text()?, text: self.text()? }))
     }
 
     fn namespace(&mut self) -> Option<NamespaceId> {

@@ -29,7 +29,7 @@ pub use authorities::Authorities;
 use bytes::Bytes;
 pub use client::{client_config, http_client_config};
 pub use connection::{ClientCertificate, Connection, Remote};
-pub use dev::{DevCertificates, dev_certificates};
+pub use dev::{DevCertificates, add_dev_hosts, dev_certificates};
 pub use incoming::{Incoming, ListenerKind};
 pub use material::{Expiry, Material};
 pub use names::Peers;

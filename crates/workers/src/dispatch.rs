@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use consensus::Group;
 use ids::{Dispatch, SessionId, StepId, Timestamp};
-use machine::{Command, Durability, Read as _, Work, limits};
+use machine::{Command, Read as _, Work, limits};
 
 const REDISPATCH_PAUSE: Duration = Duration::from_millis(100);
 
@@ -34,10 +34,8 @@ pub async fn until_durable(group: &Group, session: SessionId) -> bool {
     let is_readable = view.check().is_ok();
     drop(view);
     match row {
-        Some(row) if row.durability == Durability::Geo => {
-            Box::pin(group.until_copied(row.updated_at)).await.may_proceed()
-        }
-        _ => is_readable,
+        Some(row) => Box::pin(group.until_durable(row.durability, row.updated_at)).await.may_proceed(),
+        None => is_readable,
     }
 }
 

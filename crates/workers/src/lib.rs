@@ -34,9 +34,7 @@ mod unsent;
 pub use delivery::Delivery;
 pub use dispatch::{Running, redispatch, until_durable};
 pub use listing::{Listing, QueueEntry, WorkerEntry};
-pub use matching::{
-    Balance, Ended, Lease, Matching, OfferResult, Placement, Rank, Slot, Start, balance, resolution,
-};
+pub use matching::{Ended, Lease, Matching, OfferResult, Placement, Rank, Slot, Start, resolution};
 pub use pool::{Connection, Hello, Pool, ToWorker};
 pub use service::{Load, Workers};
 pub use streams::{LIVE_STEPS_MAX, StreamCounts, StreamPermit, StreamWriter, Streams, TextKind};

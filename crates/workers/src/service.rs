@@ -5,6 +5,7 @@ use std::{sync::Arc, time::Duration};
 use consensus::{Clock, Group, Peers};
 use ids::{Dispatch, NodeId, SessionId, Timestamp};
 use proto::peer::{self, Empty, answer, question, running::Piece};
+use shares::Shares;
 
 use crate::{
     Listing, Matching, Pool, Running, Streams, Timeouts, matching, pool,
@@ -31,23 +32,27 @@ pub struct Workers {
     /// The queues and leases of the shards that this node leads.
     pub matching: Arc<Matching>,
     pool: Arc<Pool>,
+    shares: Arc<Shares>,
     transfers: Arc<Transfers>,
     tasks: Vec<tokio::task::JoinHandle<()>>,
 }
 
 impl Workers {
-    /// Starts both parts. They stop when this is dropped.
+    /// Starts both parts, and the renewal of the node's shares. They stop when this is dropped.
     #[must_use]
     pub fn start(
         peers: Peers,
         groups: impl IntoIterator<Item = Group>,
         clock: Arc<dyn Clock>,
         timeouts: Timeouts,
+        shares: Arc<Shares>,
     ) -> Self {
-        let pool = Arc::new(Pool::new(peers.clone(), timeouts));
+        let pool = Arc::new(Pool::new(peers.clone(), timeouts, Arc::clone(&shares)));
+        let local = Arc::<Pool>::clone(&pool);
         let matching =
-            Arc::new(Matching::new(peers.clone(), Arc::<Pool>::clone(&pool), groups, clock, timeouts));
+            Arc::new(Matching::new(peers.clone(), local, groups, clock, timeouts, Arc::clone(&shares)));
         pool.connect_matching(&matching);
+        shares.install(&pool);
         let transfers = Arc::<Transfers>::default();
         let tasks = vec![
             tokio::spawn(transfers::expire(Arc::clone(&transfers))),
@@ -56,8 +61,21 @@ impl Workers {
             tokio::spawn(pool::share_limits(Arc::clone(&pool), Arc::clone(&matching))),
             tokio::spawn(matching::expire_leases(Arc::clone(&matching))),
             tokio::spawn(Arc::clone(&matching.streams).expire()),
+            tokio::spawn(Arc::clone(&shares).run()),
         ];
-        Self { peers, matching, pool, transfers, tasks }
+        Self { peers, matching, pool, shares, transfers, tasks }
+    }
+
+    /// The region's shares of the limits that count all regions together.
+    #[must_use]
+    pub fn shares(&self) -> &Arc<Shares> {
+        &self.shares
+    }
+
+    /// Number of a tenant's workers that are connected to this node.
+    #[must_use]
+    pub fn connected(&self, tenant: &str) -> u64 {
+        self.pool.count(tenant)
     }
 
     /// The workers connected to this node.
@@ -163,6 +181,7 @@ impl Workers {
             | question::Body::Keys(_)
             | question::Body::RotateKeys(_)
             | question::Body::Stream(_)
+            | question::Body::Witness(_)
             | question::Body::Cache(_) => done,
         }
     }

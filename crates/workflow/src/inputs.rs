@@ -261,8 +261,8 @@ pub struct Declared {
     pub description: String,
     /// Its inputs.
     pub inputs: Inputs,
-    /// The durability of its sessions, unless a request says otherwise.
-    pub durability: Durability,
+    /// The durability of its sessions, unless a request says otherwise; `None` for the default of the cluster.
+    pub durability: Option<Durability>,
     /// The lock, priority and fairness of its sessions, unless a request says otherwise.
     pub admission: DeclaredAdmission,
     /// The endpoints that offer it.
@@ -295,7 +295,7 @@ pub fn declared(source: &str) -> Declared {
     let fields = Fields::of(&tree, "a workflow", reader);
     let admission = fields.map(|mut fields| Admission::read(&mut fields)).unwrap_or_default();
     let hold_ms = admission.hold().and_then(|hold| duration_ms(&hold.value)).unwrap_or_default();
-    let durability = document::field(&tree, reader, "durability").unwrap_or_default();
+    let durability = document::field(&tree, reader, "durability");
     let description =
         document::field::<Text>(&tree, reader, "description").map(|text| text.value).unwrap_or_default();
     let Exposures(expose) = document::field(&tree, reader, "expose").unwrap_or_default();
@@ -357,9 +357,9 @@ steps:
 
     #[test]
     fn workflows_declare_the_durability_of_their_sessions() {
-        assert_eq!(declared(SOURCE).durability, Durability::Local);
+        assert_eq!(declared(SOURCE).durability, None);
         let geo = SOURCE.replace("name: w", "name: w\ndurability: geo");
-        assert_eq!(declared(&geo).durability, Durability::Geo);
+        assert_eq!(declared(&geo).durability, Some(Durability::Geo));
         assert!(crate::compile("w", &geo).is_ok());
         let error = crate::compile("w", &geo.replace("geo", "global")).unwrap_err();
         assert!(error[0].message.contains("expected one of local, geo"), "{error}");

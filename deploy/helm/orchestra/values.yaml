@@ -47,6 +47,7 @@ storage:
   className: ""
 
 # Whether a pod whose volume is empty, or belongs to a removed node, joins the cluster as a new node by itself.
+# In a world it always does.
 replaceLost: true
 
 rollout:

@@ -5,6 +5,7 @@
 
 mod audited;
 mod policy;
+mod residency;
 mod right;
 mod table;
 

@@ -30,11 +30,12 @@ impl Surface {
 pub enum Placement {
     /// The region in the id of the session that the request names.
     Session,
-    /// The region that the new session's id, lock key or idempotency key selects, or else the nearest one.
+    /// The region of the new session's id, lock or idempotency key, or else the nearest one.
     Start,
     /// Each start in the request is placed by itself.
     EachStart,
-    /// The region that has the schedule or namespace that the request names, or else the home region.
+    /// The region that has the schedule, conversation or namespace that the request names. A new schedule and an import
+    /// go to the home region.
     Home,
     /// All regions, whose answers are merged.
     Merged,

@@ -236,7 +236,7 @@ operations! {
 
     // Conversations.
     ListConversations: Api, ConversationsRead,
-        http(GET "/v1/conversations", Home, Read, Counted);
+        http(GET "/v1/conversations", Merged, Read, Counted);
     GetConversation: Api, ConversationsRead,
         http(GET "/v1/conversations/{name}", Home, Read, Counted);
     ListExchanges: Api, ConversationsRead,

@@ -106,9 +106,11 @@ fn rules(operation: Operation) -> String {
     let sent = |region: &str| format!("sent to {region}, and {retry}");
     let routing = match policy.region {
         Placement::Session => sent("the region of the session"),
-        Placement::Start => sent("the region that its id or key selects, or else the nearest one"),
+        Placement::Start => sent("the region of its id, lock or key, or else the nearest one"),
         Placement::EachStart => sent("the region of each start"),
-        Placement::Home => sent("the home region, unless only another one has the schedule or namespace"),
+        Placement::Home => {
+            sent("the region that has what it names, and for a new schedule or an import to `home`")
+        }
         Placement::Merged => sent("all regions, whose answers are merged"),
         Placement::Nearest => sent("the nearest region"),
         Placement::Everywhere => sent("all regions"),

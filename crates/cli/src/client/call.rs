@@ -172,8 +172,9 @@ impl<Query: Serialize, Body: Serialize, Output: DeserializeOwned> Call<'_, Query
             let error = match self.client.execute(self.request()?).await {
                 Ok(response) => {
                     // The region in the key takes no requests, and may have the session already.
-                    let is_moved =
-                        response.status() == StatusCode::MISDIRECTED_REQUEST && self.has_nearest_key();
+                    let is_moved = response.status() == StatusCode::MISDIRECTED_REQUEST
+                        && self.has_nearest_key()
+                        && !response.headers().contains_key(api::headers::LIVES_IN);
                     let is_unavailable = response.status() == StatusCode::SERVICE_UNAVAILABLE || is_moved;
                     match checked(response).await {
                         Ok(response) => return Reply::read(response).await,

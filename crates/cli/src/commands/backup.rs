@@ -5,8 +5,8 @@ use std::{
     process::ExitCode,
 };
 
-use ::backup::{Manifest, Signer, SigningKey, Source, Store, Throttle};
-use anyhow::{Context as _, anyhow};
+use ::backup::{Choice, Manifest, Signer, SigningKey, Source, Store, Throttle};
+use anyhow::{Context as _, anyhow, bail};
 use bytes::Bytes;
 use clap::{Args, Subcommand};
 use futures_util::{Stream, StreamExt as _};
@@ -33,7 +33,7 @@ pub(crate) enum Command {
         /// A directory, or s3://bucket/prefix with credentials in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
         #[arg(long)]
         to: String,
-        /// Keep this many of this cluster's newest backups and delete its older ones.
+        /// Keep this many of the newest backups of this cluster, or in a world of its region; delete the rest.
         #[arg(long)]
         keep: Option<usize>,
         /// Maximum rate in MiB per second, to leave disk and network capacity for clients.
@@ -74,7 +74,7 @@ pub(crate) enum Command {
     ///
     /// Start it with `orchestra node --data-dir DIR`. Further nodes can join it, so the new cluster may have any
     /// size. Lists the sessions that were unfinished when the backup was taken. The first --master is the one that
-    /// the new node needs.
+    /// the new node needs. In a world, restore into `sessions-NAME` in the data directory of the region's first host.
     Restore {
         #[command(flatten)]
         which: Which,
@@ -116,6 +116,9 @@ pub(crate) struct Which {
     /// Id of the cluster whose newest backup is meant. A store with backups of several clusters needs this or --id.
     #[arg(long, conflicts_with = "id")]
     cluster: Option<String>,
+    /// Name or number of the region whose sessions are meant. A store with backups of several regions needs this.
+    #[arg(long)]
+    region: Option<String>,
     /// Accept only a manifest that is signed for this Ed25519 public key in PEM; may be repeated. A signed backup
     /// needs it.
     #[arg(long, value_name = "FILE")]
@@ -131,8 +134,15 @@ impl Which {
         let store = Store::open(&self.from)?;
         let manifest = match &self.id {
             Some(id) => store.manifest(id).await?,
-            None => store.choose(self.cluster.as_deref()).await?,
+            None => {
+                store
+                    .choose(Choice { cluster: self.cluster.as_deref(), region: self.region.as_deref() })
+                    .await?
+            }
         };
+        if let Some(region) = self.region.as_ref().filter(|region| !manifest.is_of_region(region)) {
+            bail!("--region {region}: backup {} is one of region {}", manifest.id, manifest.region_label());
+        }
         Ok((store, manifest))
     }
 
@@ -211,6 +221,7 @@ async fn restore(
 ) -> anyhow::Result<ExitCode> {
     let notifier = webhook.notifier()?;
     let (store, manifest) = which.open_trusted().await?;
+    check_directory(&manifest, data_dir)?;
     if !masters.is_empty() && !manifest.is_encrypted() {
         warn("the backup is not encrypted, nor is its copy until a node with [encryption] rewrites it");
     }
@@ -221,7 +232,7 @@ async fn restore(
     let affected = Affected::after_restore(data_dir, &manifest, (identity.cluster, identity.shards), ring)?;
     if output == Format::Json {
         json(&json!({"id": manifest.id, "created_at": manifest.created_at, "old_cluster": manifest.cluster,
-            "cluster": format!("{:032x}", identity.cluster), "node": identity.node.0,
+            "cluster": format!("{:032x}", identity.cluster), "node": identity.node.0, "region": manifest.region,
             "affected_sessions": affected.sessions}));
     } else {
         let (directory, id) = (data_dir.display(), &manifest.id);
@@ -231,10 +242,28 @@ async fn restore(
         ));
         affected.print(false);
         let config = if manifest.is_encrypted() { " --config FILE   # with [encryption]" } else { "" };
-        line(format!("\nNext:\n  orchestra node --data-dir {directory} --name {name}{config}"));
+        line(match ::backup::region_of_directory(data_dir).and_then(|_| manifest.region_name()) {
+            Some(region) => format!(
+                "\nNext: delete sessions-{region} on the other hosts of the region, start `orchestra up`, and watch \
+                 `orchestra regions status`."
+            ),
+            None => format!("\nNext:\n  orchestra node --data-dir {directory} --name {name}{config}"),
+        });
     }
     affected.notify(notifier.as_ref()).await?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Refuses the directory in which a world keeps the sessions of another region than that of the backup.
+fn check_directory(manifest: &Manifest, data_dir: &Path) -> anyhow::Result<()> {
+    match (::backup::region_of_directory(data_dir), manifest.region_name()) {
+        (Some(wanted), Some(found)) if wanted != found => bail!(
+            "backup {} is one of region {found}, and {} is for region {wanted}: choose a backup with --region {wanted}",
+            manifest.id,
+            data_dir.display()
+        ),
+        _ => Ok(()),
+    }
 }
 
 /// A checkpoint on a node, as the source of a backup.
@@ -281,7 +310,7 @@ async fn create(
     let (manifest, written) = created?;
     ended.context("cannot release the node's checkpoint")?;
     let deleted = match keep {
-        Some(keep) => ::backup::keep_newest(&store, &manifest.cluster, keep).await?,
+        Some(keep) => ::backup::keep_newest(&store, manifest.series(), keep).await?,
         None => Vec::new(),
     };
     match remote.output {
@@ -311,6 +340,7 @@ async fn list(from: &str, output: Format) -> anyhow::Result<ExitCode> {
     let manifests = Store::open(from)?.manifests().await?;
     let shown = |of: &Manifest| {
         json!({"id": of.id, "created_at": of.created_at, "cluster": of.cluster, "bytes": of.bytes(),
+            "region": of.region, "region_name": of.region_name(),
             "version": of.version, "encrypted": of.is_encrypted(),
             "signer": of.signature.signer().map(ToString::to_string)})
     };
@@ -324,9 +354,10 @@ async fn list(from: &str, output: Format) -> anyhow::Result<ExitCode> {
                     text(&manifest.created_at),
                     text(&manifest.bytes()),
                     text(&manifest.cluster),
+                    text(&manifest.region_label()),
                 ]
             });
-            table(&["backup", "created", "bytes", "cluster"], rows);
+            table(&["backup", "created", "bytes", "cluster", "region"], rows);
         }
     }
     Ok(ExitCode::SUCCESS)

@@ -11,10 +11,13 @@ const DAY: Duration = Duration::from_secs(86_400);
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Create a CA and a single certificate that all nodes share. The CA's key is discarded, so it can never
-    /// sign anything else. For development, and for clusters whose nodes may share one identity.
+    /// Create a CA and a single certificate that all nodes share. For development, and for clusters whose nodes may
+    /// share one identity.
+    ///
+    /// Run it again in the same directory to add hosts to the certificate. That needs the CA's key, ca.key, which no
+    /// node should get.
     Dev {
-        /// Directory for ca.pem, node.pem and node.key.
+        /// Directory for ca.pem, ca.key, node.pem and node.key.
         #[arg(long, default_value = "orchestra-certs")]
         out: PathBuf,
         /// Host name or address of a node; may be repeated. `localhost`, `127.0.0.1` and `::1` are always
@@ -24,7 +27,7 @@ pub(crate) enum Command {
         /// Validity in days.
         #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=3650))]
         days: u32,
-        /// Replace files that exist. Nodes and clients that trust the former CA refuse the new certificate.
+        /// Replace files that exist, with a new CA. Whoever trusts the former CA refuses the new certificate.
         #[arg(long)]
         force: bool,
     },
@@ -32,8 +35,16 @@ pub(crate) enum Command {
 
 pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
     let Command::Dev { out, hosts, days, force } = command;
-    let tls::DevCertificates { ca, cert, key } = tls::DevCertificates::in_directory(&out);
-    for path in [ca, cert, key] {
+    let files = tls::DevCertificates::in_directory(&out);
+    let ca_key = files.ca_key();
+    if !force && ca_key.exists() {
+        let hosts = tls::add_dev_hosts(&files, &hosts, DAY * days)
+            .context("cannot add hosts, so nothing was written; --force replaces all files")?;
+        let cert = files.cert.display();
+        line(format!("{cert} is now valid for {}; copy it to the nodes", hosts.join(", ")));
+        return Ok(ExitCode::SUCCESS);
+    }
+    for path in [&files.ca, &files.cert, &files.key, &ca_key] {
         let is_free = force || path.symlink_metadata().is_err();
         ensure!(is_free, "{} exists, so nothing was written; --force replaces it", path.display());
     }
@@ -42,12 +53,14 @@ pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
     let files = tls::dev_certificates(&out, &hosts, DAY * days).with_context(|| out.display().to_string())?;
     line(format!(
         "created certificates for {} ({days} days)\n\nIn the configuration of each node:\n  [tls]\n  \
-         cert = {:?}\n  key = {:?}\n  ca = {:?}\n\nFor clients: --ca {}",
+         cert = {:?}\n  key = {:?}\n  ca = {:?}\n\nFor clients: --ca {}\n\nKeep {} off the nodes. With it, this \
+         command adds hosts later.",
         hosts.join(", "),
         files.cert,
         files.key,
         files.ca,
-        files.ca.display()
+        files.ca.display(),
+        ca_key.display()
     ));
     Ok(ExitCode::SUCCESS)
 }

@@ -64,6 +64,7 @@ async fn list(remote: &Remote) -> anyhow::Result<()> {
     loop {
         let query = ConversationsQuery { limit: PAGE_MAX, cursor };
         let page = client.call(&conversations::LIST).query(&query).send().await?;
+        super::merged::warn_of_missing(&page.body.missing_regions, "conversations");
         found.extend(page.body.conversations);
         raw.extend(raw_entries(page.json, "conversations"));
         cursor = page.body.next_cursor;

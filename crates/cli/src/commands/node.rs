@@ -97,6 +97,7 @@ impl CommonArgs {
 
 pub(crate) async fn node(args: NodeArgs) -> anyhow::Result<ExitCode> {
     let mut config = read(&args.common)?;
+    config.node.file.clone_from(&args.common.config);
     if let Some(data_dir) = args.data_dir {
         config.node.data_dir = data_dir;
     }
@@ -205,7 +206,7 @@ pub(crate) async fn serve(config: &Config, announce: impl AsyncFnOnce(&Server)) 
         tracing::info!("stopping: waiting for running work to finish");
         Duration::from_secs(config.node.drain_seconds)
     } else {
-        tracing::info!("stopping to start again in a new copy of the owner");
+        tracing::info!("stopping to start again as a new node");
         RESTART_DRAIN
     };
     server.stop(drain).await;

@@ -70,7 +70,12 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Degrade { remote } => degrade(true, &remote).await,
         Command::Resume { remote } => degrade(false, &remote).await,
         Command::Promote { force, remote } => {
-            let promoted = remote.client()?.call(&standby::PROMOTE).body(&Promote { force }).send().await?;
+            let promoted = remote
+                .client()?
+                .call(&standby::PROMOTE)
+                .body(&Promote { force, ..Promote::default() })
+                .send()
+                .await?;
             match remote.output {
                 Format::Json => print_json(&promoted.json),
                 Format::Table | Format::Markdown => {

@@ -28,13 +28,24 @@ use crate::{
 /// Timeout for a process to become ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(120);
 /// Polling interval of the processes.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The pauses before restarts. They begin anew once a process has run for as long as the longest one.
 const PAUSES: ExponentialBuilder = ExponentialBuilder::new()
     .with_min_delay(Duration::from_secs(1))
     .with_max_delay(PAUSE_MAX)
     .without_max_times();
 const PAUSE_MAX: Duration = Duration::from_secs(30);
+
+/// What follows when a process exits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Exit {
+    /// It has failed, so it starts again after a pause.
+    Unexpected,
+    /// It starts again at once.
+    Restart,
+    /// It stays down.
+    Final,
+}
 
 /// A supervised process.
 #[derive(Debug)]
@@ -48,6 +59,9 @@ pub(super) struct Process {
     pub(super) hidden_variables: Vec<String>,
     /// Environment variables that it gets besides.
     pub(super) variables: Vec<(&'static str, String)>,
+    /// With the name of a machine, each of its starts is printed.
+    pub(super) machine: Option<String>,
+    exit: Exit,
     /// The file for its output. Without one, that goes to the standard error of this process.
     log: Option<PathBuf>,
     child: Option<Child>,
@@ -72,6 +86,8 @@ impl Process {
             addresses,
             hidden_variables,
             variables: Vec::new(),
+            machine: None,
+            exit: Exit::Unexpected,
             log,
             child: None,
             since,
@@ -117,7 +133,37 @@ impl Process {
             std::thread::spawn(move || forward(&name, reader));
         }
         self.child = Some(command.spawn().with_context(|| format!("cannot start {}", self.name))?);
+        self.exit = Exit::Unexpected;
+        if let Some(machine) = &self.machine {
+            line(format!("{machine} runs {} at {}, pid {}", self.name, self.addresses[0], self.pid()));
+        }
         Ok(())
+    }
+
+    /// Uses the environment of `next` from the next start on. Returns whether it gets other variables then.
+    pub(super) fn take_variables(&mut self, next: Self) -> bool {
+        let differs = self.variables != next.variables;
+        (self.variables, self.hidden_variables) = (next.variables, next.hidden_variables);
+        differs
+    }
+
+    /// Asks the process to stop, so that it starts again.
+    pub(super) fn restart(&mut self) {
+        self.exit = Exit::Restart;
+        self.terminate();
+    }
+
+    /// Asks the process to stop for good.
+    pub(super) fn retire(&mut self) {
+        self.exit = Exit::Final;
+        self.terminate();
+    }
+
+    fn terminate(&self) {
+        if let Some(pid) = i32::try_from(self.pid()).ok().and_then(Pid::from_raw) {
+            // Fails if the process has already exited.
+            let _ = kill_process(pid, Signal::TERM);
+        }
     }
 
     pub(super) fn url(&self) -> String {
@@ -137,7 +183,8 @@ impl Process {
             if self.since.elapsed() >= PAUSE_MAX {
                 self.pauses = PAUSES.build();
             }
-            self.pause = self.pauses.next().unwrap_or(PAUSE_MAX);
+            let is_asked = self.exit != Exit::Unexpected;
+            self.pause = if is_asked { Duration::ZERO } else { self.pauses.next().unwrap_or(PAUSE_MAX) };
             (self.child, self.since) = (None, Instant::now());
         }
         Ok(status)
@@ -193,24 +240,35 @@ pub(super) async fn supervise(
 ) -> anyhow::Result<()> {
     systemd::ready("supervising");
     while stop.run_until_cancelled(tokio::time::sleep(POLL_INTERVAL)).await.is_some() {
-        for process in processes.iter_mut() {
-            if let Some(status) = process.exit_status()? {
-                let (name, pause) = (&process.name, process.pause);
-                line(match restarts {
-                    true => format!("{name} stopped with {status}; restarting it in {pause:?}"),
-                    false => format!(
-                        "{name} stopped with {status} and stays down; --restart restarts nodes automatically"
-                    ),
-                });
-            }
-            let is_due = restarts && process.child.is_none() && process.since.elapsed() >= process.pause;
-            // The others go on, and this one is tried again after the next pause.
-            if is_due && let Err(error) = process.spawn() {
-                warn(&format!("{error:#}"));
-            }
-        }
+        restart_exited(processes, restarts)?;
         if !restarts && processes.iter().all(|process| process.child.is_none()) {
             bail!("all nodes have exited");
+        }
+    }
+    Ok(())
+}
+
+/// Reports the processes that have failed. With `restarts`, starts those again whose pause is over.
+pub(super) fn restart_exited(processes: &mut [Process], restarts: bool) -> anyhow::Result<()> {
+    for process in processes {
+        if let Some(status) = process.exit_status()?.filter(|_| process.exit == Exit::Unexpected) {
+            let (name, pause) = (&process.name, process.pause);
+            line(match restarts {
+                true => format!("{name} stopped with {status}; restarting it in {pause:?}"),
+                false => format!(
+                    "{name} stopped with {status} and stays down; --restart restarts nodes automatically"
+                ),
+            });
+        }
+        let is_down = process.child.is_none() && process.exit != Exit::Final;
+        // The others go on, and this one is tried again after the next pause.
+        if restarts
+            && is_down
+            && process.since.elapsed() >= process.pause
+            && let Err(error) = process.spawn()
+        {
+            process.pause = process.pauses.next().unwrap_or(PAUSE_MAX);
+            warn(&format!("{error:#}"));
         }
     }
     Ok(())
@@ -220,12 +278,7 @@ pub(super) async fn supervise(
 pub(super) async fn stop_all(processes: &mut [Process], grace: Duration) -> anyhow::Result<Vec<String>> {
     let (hurry, until) = (stop_signal()?, Instant::now() + grace);
     line("stopping the nodes");
-    for process in processes.iter() {
-        if let Some(pid) = i32::try_from(process.pid()).ok().and_then(Pid::from_raw) {
-            // Fails if the process has already exited.
-            let _ = kill_process(pid, Signal::TERM);
-        }
-    }
+    processes.iter().for_each(Process::terminate);
     let mut killed = Vec::new();
     for process in processes.iter_mut() {
         while process.child.is_some() && Instant::now() < until && !hurry.is_cancelled() {

@@ -24,8 +24,8 @@ pub(crate) enum Command {
         #[command(flatten)]
         remote: Remote,
     },
-    /// Set what a tenant may spend in a month, in each region. This changes only what you name, and needs an admin
-    /// token. `tenants set TENANT tokens=default` removes a single limit.
+    /// Set what a tenant may spend in a month, in all regions together. This changes only what you name, and needs an
+    /// admin token. `tenants set TENANT tokens=default` removes a single limit.
     Set {
         /// The tenant.
         tenant: String,
@@ -122,6 +122,6 @@ fn print(list: &BudgetList) {
     });
     table(&TITLES[..columns], rows);
     for region in &list.missing_regions {
-        line(format!("region {} does not answer: its spend is missing", text(region)));
+        line(format!("region {} does not answer: its spend may be missing", text(region)));
     }
 }

@@ -35,7 +35,7 @@ pub(crate) enum Command {
         #[command(flatten)]
         remote: Remote,
     },
-    /// Change some quotas of a tenant, in each region. This needs an admin token.
+    /// Change some quotas of a tenant, for all regions together. This needs an admin token.
     Set {
         /// The tenant.
         tenant: String,

@@ -1,8 +1,8 @@
 //! `token`: tokens that are created and revoked while the cluster runs.
 
-use std::{collections::BTreeMap, process::ExitCode};
+use std::process::ExitCode;
 
-use anyhow::{Context as _, ensure};
+use anyhow::Context as _;
 use api::{
     Text, TextForm,
     tokens::{self, CreateTokenRequest, TokenList, TokenQuery, TokenSummary},
@@ -10,7 +10,6 @@ use api::{
 use clap::{Args, Subcommand};
 use ids::{Digest, Timestamp};
 use machine::TokenId;
-use serde_json::json;
 
 use crate::{
     Remote,
@@ -29,15 +28,10 @@ pub(crate) enum Command {
         #[command(flatten)]
         remote: Remote,
     },
-    /// Revoke a token, and end its streams. With several regions, use the URL of a router.
+    /// Revoke a token, and end its streams.
     Revoke {
         /// The id of the token, as `token list` shows it.
         id: String,
-        #[command(flatten)]
-        remote: Remote,
-    },
-    /// Give every region the tokens and revocations that it lacks. Needs a router, and the role cluster-admin.
-    Sync {
         #[command(flatten)]
         remote: Remote,
     },
@@ -99,7 +93,6 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
                 line(format!("revoked {id}"));
             }
         }
-        Command::Sync { remote } => sync(&remote).await?,
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -120,48 +113,6 @@ async fn create(args: CreateArgs) -> anyhow::Result<()> {
         _ if remote.output == Format::Json => output::json(&created.json),
         Some(secret) => line(secret),
         None => line(created.body.token.id),
-    }
-    Ok(())
-}
-
-async fn sync(remote: &Remote) -> anyhow::Result<()> {
-    ensure!(remote.region.is_none(), "--region: `token sync` concerns all regions");
-    let client = remote.client()?;
-    let regions = client.call(&api::router::LIST_REGIONS).send().await;
-    let regions = regions.context("list the regions, which only a router can")?.body.regions.len();
-    let list = client.call(&tokens::LIST).query(&TokenQuery { all_tenants: true }).send().await?.body;
-    // The region that is away may be the only one that knows of a revocation.
-    ensure!(list.missing_regions.is_empty(), "region {} does not answer", list.missing_regions.join(", "));
-    let mut copies: BTreeMap<TokenId, Vec<TokenSummary>> = BTreeMap::new();
-    for token in list.tokens {
-        copies.entry(token.id.0).or_default().push(token);
-    }
-    let (mut copied, mut revoked) = (0, 0);
-    for (id, copies) in copies {
-        let (token, valid) = (&copies[0], copies.iter().filter(|copy| copy.revoked_at.is_none()).count());
-        if valid == 0 || has_expired(token) {
-            continue;
-        }
-        if valid < copies.len() {
-            client.call(&tokens::REVOKE).path(id).send().await.with_context(|| format!("revoke {id}"))?;
-            revoked += 1;
-        } else if valid < regions {
-            let request = CreateTokenRequest {
-                name: token.name.clone(),
-                roles: token.roles.clone(),
-                tenant: Some(token.tenant.clone()),
-                subject: Some(token.subject.clone()),
-                expires_at: token.expires_at,
-                sha256: Some(token.sha256),
-            };
-            client.call(&tokens::CREATE).body(&request).send().await.with_context(|| format!("copy {id}"))?;
-            copied += 1;
-        }
-    }
-    if remote.output == Format::Json {
-        output::json(&json!({"copied": copied, "revoked": revoked}));
-    } else {
-        line(format!("all regions have the same tokens: {copied} copied, {revoked} revoked"));
     }
     Ok(())
 }

@@ -54,8 +54,7 @@ pub(crate) enum Command {
         #[command(flatten)]
         remote: Remote,
     },
-    /// Limit how many tasks of a queue run at once, on all workers together. Running tasks continue. A router sets the
-    /// limit in every region, and each counts for itself.
+    /// Limit how many tasks of a queue run at once, on all workers of all regions together. Running tasks continue.
     Limit {
         /// Name of the queue.
         queue: String,

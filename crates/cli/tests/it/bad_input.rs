@@ -43,7 +43,7 @@ async fn invalid_requests_get_specific_errors() {
             r#"{"workflow": "code", "input": {"task": "x"}, "durability": "geo"}"#,
             StatusCode::CONFLICT,
             "conflict",
-            "needs three clusters",
+            "needs a standby and a witness",
         ),
         (r#"{"workflow": "code", "durability": "none"}"#, bad, "invalid_request", "expected local or geo"),
         (r#"{"workflow": "code", "id": "ses_x"}"#, bad, "invalid_request", "a session id must be"),

@@ -180,11 +180,10 @@ async fn schedules_memory_locks_and_limits_are_the_same_at_every_router() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_region_that_was_away_or_is_new_gets_the_workflows_and_moves_no_key() {
+async fn without_a_witness_a_change_needs_all_regions_and_a_new_one_moves_no_key() {
     let mut world = World::start("").await;
     world.apply(0, "price", json!({"id": "a", "value": "'old'"})).await;
     world.apply(0, "gone", json!({"id": "a", "value": "1"})).await;
-    world.ok(0, "PUT /v1/queues/mail", &[], json!({"limit": 0})).await;
     let keyed = async |world: &World| {
         let mut ids = Vec::new();
         for n in 0..12 {
@@ -202,41 +201,30 @@ async fn a_region_that_was_away_or_is_new_gets_the_workflows_and_moves_no_key() 
         .await;
     assert_eq!((status, &refusal["code"]), (421, &json!("wrong_region")));
     assert_eq!(region(&world.run(1, "price", &[]).await), "eu");
-    let applied = world.apply(0, "price", json!({"id": "a", "value": "'new'"})).await;
-    assert!(applied["warnings"][0].as_str().unwrap().contains("region us takes no requests"), "{applied}");
-    let (status, partial) = world.send(0, "PUT /v1/queues/other", &[], json!({"limit": 1})).await;
-    assert!(
-        status == 503 && partial["detail"].as_str().unwrap().contains("only eu has the change"),
-        "{partial}"
-    );
+    let new = json!({"name": "price", "steps": [{"id": "a", "value": "'new'"}]});
+    let changes = [
+        ("POST /v1/workflows", new),
+        ("DELETE /v1/workflows/gone", Value::Null),
+        ("PUT /v1/queues/mail", json!({"limit": 0})),
+    ];
+    for (request, body) in changes.clone() {
+        let (status, partial) = world.send(0, request, &[], body).await;
+        assert!(status == 503 && partial["detail"].as_str().unwrap().contains("region us"), "{partial}");
+    }
     assert_eq!(world.ok(0, "GET /v1/sla", &[], Value::Null).await["missing_regions"], json!(["us"]));
-    assert_eq!(world.send(0, "DELETE /v1/workflows/gone", &[], Value::Null).await.0, 503, "only eu has that");
 
-    // The routers that saw the change are gone before the region is back.
     world.routers.clear();
     world.start_node(1).await;
     world.add_region().await;
     world.start_routers("").await;
-    for name in ["us", "ap"] {
-        let is_new = async || {
-            (world
-                .send(1, "POST /v1/sessions?wait_ms=30000", &named(name), json!({"workflow": "price"}))
-                .await
-                .1["output"]
-                == "new")
-                .then_some(())
-        };
-        wait_until("the new version", TIMEOUT, is_new).await.unwrap();
+    for (request, body) in changes {
+        world.ok(1, request, &[], body).await;
     }
-    for name in ["eu", "us", "ap"] {
-        let status = async || world.send(1, "GET /v1/workflows/gone", &named(name), Value::Null).await.0;
-        wait_until("the deletion", TIMEOUT, async || (status().await == 404).then_some(())).await.unwrap();
+    for name in NAMES {
+        assert_eq!(world.run(1, "price", &named(name)).await["output"], "new");
+        assert_eq!(world.send(1, "GET /v1/workflows/gone", &named(name), Value::Null).await.0, 404);
+        assert_eq!(world.ok(0, "GET /v1/queues", &named(name), Value::Null).await["queues"][0]["limit"], 0);
     }
-    let has_limit = async || {
-        (world.ok(0, "GET /v1/queues", &named("ap"), Value::Null).await["queues"][0]["limit"] == 0)
-            .then_some(())
-    };
-    wait_until("the limit in the new region", TIMEOUT, has_limit).await.unwrap();
     assert_eq!(keyed(&world).await, before);
 
     let report = world.ok(0, "GET /v1/sla", &[], Value::Null).await;

@@ -3,14 +3,14 @@
 use std::{net::SocketAddr, path::Path};
 
 use chaos::api::Api;
-use proto::peer::{CopyRequest, partner_service_client::PartnerServiceClient};
+use proto::peer::{CopyRequest, FollowRequest, partner_service_client::PartnerServiceClient};
 use serde_json::{Value, json};
 use testkit::{Cluster, free_address, wait_until};
 
 use crate::{
     fixture::TIMEOUT,
     standby::{
-        Known, Pair, WORK, addresses, check_sessions, partner, promote, recover, start_sessions,
+        Known, Pair, WORK, addresses, check_sessions, orchestra, partner, promote, recover, start_sessions,
         start_witness, status, until_equal, until_problem, until_role,
     },
 };
@@ -65,9 +65,9 @@ async fn the_standby_of_a_recovered_cluster_is_not_a_second_owner() {
     let temp = tempfile::tempdir().unwrap();
     let (_witness, witness) = start_witness(temp.path(), 1).await;
     let mut directory = temp.path().join("original");
-    let sessions = Pair::start_with(&directory, (1, 1), &witness).await.sessions;
-    // The witness remembers the lost owner under the old name.
-    for (name, settings) in [("alone", String::new()), ("witnessed", witness + "name = 'recovered'\n")] {
+    // Without a witness they are `local`, so they need no standby after a recovery.
+    let sessions = Pair::start(&directory, 1, 1).await.sessions;
+    for (name, settings) in [("alone", String::new()), ("witnessed", witness)] {
         let data = directory.join("a/node-0/data");
         directory = temp.path().join(name);
         recover(&data, &directory.join("a"));
@@ -92,6 +92,50 @@ async fn a_new_cluster_reports_that_its_name_at_the_witness_is_taken() {
     let advice = async |cluster| status(cluster).await["partner"]["witness"].to_string().find("partner.name");
     wait_until("the advice", TIMEOUT, async || advice(&stranger).await).await.unwrap();
     assert_eq!((advice(&pair.owner).await, advice(&pair.standby).await), (None, None));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replaced_owner_finds_its_orphans_although_the_new_one_has_purged_its_log() {
+    let (temp, all) = (tempfile::tempdir().unwrap(), addresses(2));
+    let start = async |own: usize, more: &str| {
+        let config = format!(
+            "{}log_kept_mib = 1\n[node]\nshards = 1\nflush_seconds = 1\nlog_entries_kept = 10\n{more}",
+            partner(&all[1 - own..][..1])
+        );
+        let directory = temp.path().join(own.to_string());
+        Cluster::start_on(Box::new(Known(vec![all[own]])), &directory, 1, &config).await.unwrap()
+    };
+    let mut old = start(0, "").await;
+    until_role(&old, "owner").await;
+    Api::new(&old.url(0)).unwrap().apply(WORK).await.unwrap();
+    start_sessions(&old, 0..3).await;
+    let mut new = start(1, "standby = true").await;
+    until_equal(&old, &new).await;
+    new.kill(0).unwrap();
+    let orphan = start_sessions(&old, 3..4).await.remove(0);
+    old.pause(0).unwrap();
+    new.restart(0).await.unwrap();
+    let position = status(&new).await["shards"][0]["position"].as_u64().unwrap();
+    assert_eq!(promote(&new, true).await.0, 200);
+
+    let api = Api::new(&new.url(0)).unwrap();
+    let mut client = PartnerServiceClient::connect(new.grpc_url(0)).await.unwrap();
+    let purged = wait_until("the purge", TIMEOUT, async || {
+        let noise: Vec<u64> = (0..3_000).map(|_| rand::random()).collect();
+        api.start("w", &noise[0].to_string(), &json!({"n": 0, "noise": noise})).await.ok()?;
+        let request = FollowRequest { position, chain: vec![0; 16].into(), ..FollowRequest::default() };
+        client.follow(request).await.err().filter(|status| status.code() == tonic::Code::OutOfRange)
+    });
+    purged.await.unwrap();
+    old.resume(0).unwrap();
+    let api = Api::new(&old.url(0)).unwrap();
+    let listed =
+        wait_until("the orphans", TIMEOUT, async || api.get("/v1/sessions?orphaned=true").await.ok());
+    let listed = listed.await.unwrap();
+    let ids: Vec<&Value> =
+        listed["sessions"].as_array().unwrap().iter().map(|session| &session["id"]).collect();
+    assert_eq!(ids, [&json!(orphan)]);
+    assert!(orchestra(&["export", "--orphaned", "--url", &old.url(0)]).contains(&orphan));
 }
 
 /// Starts two standbys and kills their owner. The second one knows the first, and has entries that the first lacks.

@@ -16,15 +16,20 @@ use crate::{
 
 /// Tasks that run now, and the most that ever ran at once.
 #[derive(Clone, Copy, Default)]
-struct Running {
+pub(crate) struct Running {
     now: usize,
-    most: usize,
+    pub(crate) most: usize,
 }
 
 /// Starts a worker whose tasks each take a permit of `gate` before they end.
-fn start_worker(endpoint: String, running: &watch::Sender<Running>, gate: &Arc<Semaphore>) {
-    let (endpoints, queues) = (vec![endpoint], vec!["q".to_owned()]);
-    let options = worker::Options { endpoints, name: "w".into(), queues, capacity: 8, ca: None, token: None };
+pub(crate) fn start_worker(
+    endpoint: String,
+    token: Option<&str>,
+    running: &watch::Sender<Running>,
+    gate: &Arc<Semaphore>,
+) {
+    let (endpoints, queues, token) = (vec![endpoint], vec!["q".to_owned()], token.map(Into::into));
+    let options = worker::Options { endpoints, name: "w".into(), queues, capacity: 8, ca: None, token };
     let shared = (running.clone(), Arc::clone(gate));
     let handler = move |_| {
         let (running, gate) = shared.clone();
@@ -62,7 +67,7 @@ async fn a_queue_runs_no_more_tasks_than_its_limit_on_all_nodes() {
     for _ in 0..TASKS {
         last = api.post("/v1/sessions", &json!({"queue": "q"})).await.unwrap();
     }
-    (0..3).for_each(|node| start_worker(cluster.grpc_url(node), &running, &gate));
+    (0..3).for_each(|node| start_worker(cluster.grpc_url(node), None, &running, &gate));
     let path = format!("/v1/sessions/{}/describe", last["id"].as_str().unwrap());
     let is_paused =
         async || api.get(&path).await.ok()?["coming"][0]["waits_for"].as_str()?.find("limit allows 0");

@@ -29,8 +29,8 @@ async fn start(directory: &Path, settings: &str, all: &[SocketAddr; 3], number: 
     Cluster::start_on(Box::new(hosts), &directory, 1, &config).await.unwrap()
 }
 
-/// Starts a witness and three clusters, of which the first is the owner. Applies a workflow with durability `geo`.
-async fn start_all(directory: &Path, workflow: &str) -> (Cluster, Vec<Cluster>) {
+/// Starts a witness and three clusters, of which the first is the owner. Applies a workflow.
+pub(crate) async fn start_all(directory: &Path, workflow: &str) -> (Cluster, Vec<Cluster>) {
     start_all_with(directory, workflow, "").await
 }
 
@@ -38,16 +38,17 @@ async fn start_all(directory: &Path, workflow: &str) -> (Cluster, Vec<Cluster>) 
 async fn start_all_with(directory: &Path, workflow: &str, tables: &str) -> (Cluster, Vec<Cluster>) {
     let all: [SocketAddr; 3] = addresses(3).try_into().unwrap();
     let (witness, line) = start_witness(directory, 1).await;
-    let settings = line + tables;
-    let mut clusters = vec![start(directory, &settings, &all, 0).await];
-    Api::new(&clusters[0].url(0)).unwrap().apply(&format!("durability: geo\n{workflow}")).await.unwrap();
-    clusters.push(start(directory, &settings, &all, 1).await);
-    clusters.push(start(directory, &settings, &all, 2).await);
+    let (settings, mut clusters) = (line + tables, Vec::new());
+    for number in 0..3 {
+        clusters.push(start(directory, &settings, &all, number).await);
+    }
+    let api = Api::new(&clusters[0].url(0)).unwrap();
+    wait_until("the workflow to be applied", TIMEOUT, async || api.apply(workflow).await.ok()).await.unwrap();
     (witness, clusters)
 }
 
 /// Starts a session. Returns its id, or the code of the error.
-async fn start_session(cluster: &Cluster, n: usize) -> Result<String, (StatusCode, Value)> {
+pub(crate) async fn start_session(cluster: &Cluster, n: usize) -> Result<String, (StatusCode, Value)> {
     let request = reqwest::Client::new().post(format!("{}/v1/sessions", cluster.url(0)));
     let body = json!({"workflow": "w", "input": {"n": n}});
     let response = request.header("idempotency-key", format!("k-{n}")).json(&body).send().await.unwrap();
@@ -60,7 +61,7 @@ async fn start_session(cluster: &Cluster, n: usize) -> Result<String, (StatusCod
 }
 
 /// Waits until one of the clusters owns all sessions, and returns its place.
-async fn until_owned(clusters: &[Cluster]) -> usize {
+pub(crate) async fn until_owned(clusters: &[Cluster]) -> usize {
     let owner = wait_until("an owner", TIMEOUT, async || {
         for (place, cluster) in clusters.iter().enumerate() {
             if status(cluster).await["role"] == "owner" {
@@ -266,18 +267,20 @@ async fn nobody_sees_a_change_before_another_region_has_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_witness_without_a_quorum_does_not_consent() {
+async fn a_witness_consents_at_any_node_but_not_without_a_quorum() {
     let temp = tempfile::tempdir().unwrap();
     let (mut witness, _) = start_witness(temp.path(), 3).await;
     let consent = async |url: String| {
         let claim = Some(Claim::Own(Empty {}));
-        let request = ConsentRequest { cluster: vec![7; 16].into(), epoch: 1, of: "eu".into(), claim };
+        let (cluster, of) = (vec![7; 16].into(), "eu".into());
+        let request = ConsentRequest { cluster, epoch: 1, of, claim, ..ConsentRequest::default() };
         let mut client = WitnessServiceClient::connect(url).await.ok()?;
         client.consent(request).await.ok()?.into_inner().epoch
     };
     let leader = wait_until("the witness to consent", TIMEOUT, async || {
         let leader = witness.leader(0).await?;
-        consent(witness.grpc_url(leader)).await.map(|_| leader)
+        // A node that cannot reach the leader itself gets its consent through a follower.
+        consent(witness.grpc_url((leader + 1) % 3)).await.map(|_| leader)
     });
     let leader = leader.await.unwrap();
     // For all that the leader knows, they have elected another one.

@@ -200,12 +200,12 @@ async fn a_region_is_drained_and_gets_its_sessions_back() {
     assert_eq!(post("eu/drain").await.1, json!({"moved": []}), "a repetition moves nothing back");
     assert_eq!(post("mars/drain").await.0, StatusCode::NOT_FOUND);
 
-    let (code, problem) = post("us/drain").await;
-    assert!(
-        code == 409 && problem["detail"].as_str().unwrap().contains("no standby of region us"),
-        "{problem}"
-    );
-    assert_eq!(status(&owner).await["role"], "standby", "all or nothing");
+    let refuses_drain = async |reason: &str| {
+        let (code, problem) = post("us/drain").await;
+        assert!(code == 409 && problem["detail"].as_str().unwrap().contains(reason), "{problem}");
+        assert_eq!(status(&owner).await["role"], "standby", "all or nothing");
+    };
+    refuses_drain("drained (eu)").await;
 
     assert_eq!(post("eu/failover?to=mars").await.0, StatusCode::CONFLICT);
     for _ in 0..2 {
@@ -221,6 +221,9 @@ async fn a_region_is_drained_and_gets_its_sessions_back() {
         .map(|moved| json!([moved["from"], moved["to"], moved["reason"]]))
         .collect();
     assert_eq!(moves, json!([["us", "eu", "handover"], ["eu", "us", "handover"]]));
+
+    assert_eq!(post("eu/failover?to=us").await.0, StatusCode::OK);
+    refuses_drain("no standby of region us").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

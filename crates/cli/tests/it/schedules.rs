@@ -139,7 +139,7 @@ async fn schedules_belong_to_their_tenant_and_say_what_is_wrong() {
         (json!({"cron": "@daily", "workflow": "tock"}), "no workflow is named \"tock\""),
         (json!({"cron": "@daily", "workflow": "tick", "input": {"n": "x"}}), "n"),
         (json!({"cron": "@daily", "workflow": "tick", "labels": {"slot": "x"}}), "sets the label"),
-        (json!({"cron": "@daily", "workflow": "tick", "durability": "geo"}), "three clusters"),
+        (json!({"cron": "@daily", "workflow": "tick", "durability": "geo"}), "a standby and a witness"),
         (json!({"cron": "@daily", "workflow": "tick", "input": {"n": 1, "x": "y".repeat(20_000)}}), "x"),
     ] {
         let (status, problem) = put("s", body.clone()).await;

@@ -308,6 +308,8 @@ async fn standby_takes_over_by_itself_once_the_witness_agrees() {
     }
     until_equal(&owner, &standby).await;
 
+    crate::durability::until_alone(&owner, false).await;
+
     // A short silence changes nothing, and the loss of the owner is noticed although one node of the standby is down.
     let leader = standby.until_leader(0).await.unwrap();
     standby.kill(leader).unwrap();

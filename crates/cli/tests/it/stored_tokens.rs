@@ -227,7 +227,7 @@ async fn a_router_creates_and_revokes_tokens_in_all_regions() {
     let request = json!({"name": "n", "tenant": "kept", "roles": ["tenant-admin"]});
     let (owner, _) = create(&router, ADMIN, request).await;
     let (secret, id) = create(&router, &owner, json!({"name": "n", "roles": ["viewer"]})).await;
-    assert_eq!(send(&eu, &secret, "GET /v1/sessions", Value::Null).await.1["code"], "wrong_region");
+    assert_eq!(send(&eu, &secret, "GET /v1/workflows", Value::Null).await.1["code"], "wrong_region");
     assert_eq!(send(&router, &secret, "GET /v1/sessions", Value::Null).await.0, 200);
     for (token, status) in [("wrong", 401), ("secret-of-the-kept-tenant", 403), (ADMIN, 200)] {
         assert_eq!(send(&router, token, "GET /v1/regions", Value::Null).await.0, status, "{token}");
@@ -237,14 +237,13 @@ async fn a_router_creates_and_revokes_tokens_in_all_regions() {
         until_known(node, &secret, false).await;
     }
 
-    // What was done at the nodes of one region reaches the other by `sync`.
+    // Without a witness, a node changes only its own region. A revocation at the router completes that.
     let viewer = || json!({"name": "n", "roles": ["viewer"]});
     let (regional, regional_id) = create(&eu, ADMIN, viewer()).await;
     let (half_revoked, id) = create(&router, ADMIN, viewer()).await;
     token_command(&us, &format!("revoke {id}"));
     until_known(&us, &regional, false).await;
-    assert!(token_command(&router, "sync").ends_with("1 copied, 1 revoked"));
-    until_known(&us, &regional, true).await;
+    token_command(&router, &format!("revoke {id}"));
     until_known(&eu, &half_revoked, false).await;
 
     us.kill().unwrap();

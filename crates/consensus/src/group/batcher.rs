@@ -204,9 +204,15 @@ impl Batcher {
             // Not by `leadership`, which follows the log with a delay: whatever was proposed meanwhile would be missing
             // at the new owner.
             let is_owned = current.row.is_owned_by(self.cluster);
-            if !is_owned || !self.acts.borrow().covers(current.row.epoch, self.clock.boot()) {
+            let (permission, now) = (*self.acts.borrow(), self.clock.boot());
+            if !is_owned || !permission.covers(current.row.epoch, now) {
+                let may_catch_up = is_owned && permission.consents(current.row.epoch, now);
+                let is_allowed = |proposed: &Proposed| {
+                    proposed.is_alone()
+                        || may_catch_up && matches!(proposed, Proposed::Command(Command::World(_)))
+                };
                 let (allowed, refused): (VecDeque<_>, VecDeque<_>) =
-                    queue.drain(..).partition(|of| of.proposed.is_alone());
+                    queue.drain(..).partition(|proposal| is_allowed(&proposal.proposed));
                 queue = allowed;
                 let not_yet = ProposeError::NotLeader { leader: None };
                 refuse(refused.into_iter(), if is_owned { &not_yet } else { &ProposeError::NotOwner });

@@ -61,7 +61,7 @@ fn describe(command: &Command) -> (&'static str, bool) {
             Resolution::Saved { .. } => ("result", false),
             _ => ("output", false),
         },
-        Command::Once { command: Some(command), .. } => describe(command),
+        Command::Once { command: Some(command), .. } | Command::Named { command, .. } => describe(command),
         _ => ("value", false),
     }
 }

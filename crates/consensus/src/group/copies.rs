@@ -1,22 +1,33 @@
 //! What other clusters have of a shard, as its owner learns it.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::{
+        OnceLock,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use ids::{Position, Timestamp};
-use machine::{Lineage, Read as _};
+use machine::{Durability, Feature, Lineage, Read as _};
 use tokio::sync::watch;
 
-use crate::Group;
+use crate::{Clock as _, Group};
 
-/// How often a call that waits checks whether an operator has degraded the shard.
-const DEGRADED_POLL: Duration = Duration::from_millis(500);
+/// How often a call that waits checks whether it still has to.
+const EXCUSE_POLL: Duration = Duration::from_millis(100);
+/// By how much a `local` session may be ahead of all standbys that could take over by themselves.
+const LOCAL_LEAD_MICROS: u64 = 30_000_000;
+/// A `local` session that has waited for so many polls is held up by the standbys, not by their distance.
+const OVERDUE_POLLS: u32 = 10;
 
 /// How the wait for another cluster has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Copied {
     /// It has the entries.
     Confirmed,
-    /// An operator has decided to go on without it.
+    /// An operator has decided to go on without it, or the witness has agreed to that.
     Degraded,
     /// This node may no longer act as owner, and a new owner may lack the entries.
     Uncertain,
@@ -35,17 +46,10 @@ impl Copied {
 pub(crate) struct Copies {
     /// Where each of them ends, and the shard time of its last entry, by cluster.
     known: watch::Sender<BTreeMap<u128, (Lineage, Timestamp)>>,
-    /// Number of calls that wait for them.
-    waiting: watch::Sender<usize>,
-}
-
-/// Counts a call that waits.
-struct Waiting<'a>(&'a Copies);
-
-impl Drop for Waiting<'_> {
-    fn drop(&mut self) {
-        self.0.waiting.send_modify(|waiting| *waiting -= 1);
-    }
+    /// Their number, if a witness decides on takeovers.
+    standbys: OnceLock<usize>,
+    /// Whether a `local` session has lately been held up by them.
+    is_overdue: AtomicBool,
 }
 
 impl Group {
@@ -61,10 +65,76 @@ impl Group {
         self.has_copies() && self.latest().shard().degraded
     }
 
+    /// Says that a witness decides when one of so many standbys takes over. Call it before anything is served.
+    pub fn protect(&self, standbys: usize) {
+        if let Some(copies) = &self.copies {
+            copies.standbys.get_or_init(|| standbys);
+        }
+    }
+
+    /// Whether changes wait for another cluster by default: there is a witness, and the feature level allows it.
+    #[must_use]
+    pub fn is_protected(&self) -> bool {
+        self.standbys().is_some() && self.latest().shard().has(Feature::World)
+    }
+
+    fn standbys(&self) -> Option<usize> {
+        self.copies.as_ref()?.standbys.get().copied()
+    }
+
+    /// Whether a `local` session has been held up since the last call. It goes on once the owner may do so alone.
+    #[must_use]
+    pub fn take_overdue(&self) -> bool {
+        self.copies.as_ref().is_some_and(|copies| copies.is_overdue.swap(false, Ordering::Relaxed))
+    }
+
     /// Waits until another cluster has every entry that this node has applied, up to a shard time, so that they survive
     /// the loss of this cluster. Does not wait if no other cluster is configured.
     pub async fn until_copied(&self, until: Timestamp) -> Copied {
-        let Some(copies) = &self.copies else { return Copied::Confirmed };
+        if !self.has_copies() {
+            return Copied::Confirmed;
+        }
+        // The loss of one region must not stop the owner. Of two standbys, that leaves it one.
+        let is_excused = |_| self.is_degraded() || self.standbys() == Some(1) && self.may_go_on_alone();
+        let is_confirmed = self.wait_for_copy(until, is_excused).await;
+        match (self.is_owned() && self.may_act(), is_confirmed) {
+            (true, true) => Copied::Confirmed,
+            (true, false) => Copied::Degraded,
+            (false, _) => Copied::Uncertain,
+        }
+    }
+
+    /// Waits until the changes of a session up to a shard time may have effects outside the cluster.
+    pub async fn until_durable(&self, durability: Durability, changed: Timestamp) -> Copied {
+        if durability == Durability::Geo {
+            return self.until_copied(changed).await;
+        }
+        let Some(copies) = self.copies.as_ref().filter(|_| self.is_owned() && self.is_protected()) else {
+            return Copied::Confirmed;
+        };
+        let is_excused = |polls| {
+            if polls >= OVERDUE_POLLS {
+                copies.is_overdue.store(true, Ordering::Relaxed);
+            }
+            self.is_degraded() || self.may_go_on_alone()
+        };
+        self.wait_for_copy(Timestamp(changed.0.saturating_sub(LOCAL_LEAD_MICROS)), is_excused).await;
+        if self.is_owned() { Copied::Confirmed } else { Copied::Uncertain }
+    }
+
+    /// Waits until another cluster has every entry that this node has applied, whatever anybody has decided. Returns
+    /// `false` if this cluster is not the owner.
+    pub async fn until_confirmed(&self) -> bool {
+        self.wait_for_copy(Timestamp(u64::MAX), |_| false).await
+    }
+
+    fn may_go_on_alone(&self) -> bool {
+        self.clock.boot() < self.acts.borrow().alone_until
+    }
+
+    /// Returns `false` if the wait has ended without a confirmation. `is_excused` gets the number of polls so far.
+    async fn wait_for_copy(&self, until: Timestamp, is_excused: impl Fn(u32) -> bool) -> bool {
+        let Some(copies) = &self.copies else { return false };
         let applied = self.standing().lineage;
         let is_copied = |known: &BTreeMap<u128, (Lineage, Timestamp)>| {
             // Copies of a later epoch do not tell whether they have everything of an earlier one.
@@ -75,23 +145,15 @@ impl Group {
             };
             known.values().any(|(copy, now)| is_after(copy, *now) || needed.is_held_by(copy))
         };
-        let mut known = copies.known.subscribe();
-        let mut is_degraded = self.is_degraded();
-        if self.is_owned() && !is_degraded && !is_copied(&known.borrow_and_update()) {
-            copies.waiting.send_modify(|waiting| *waiting += 1);
-            let _waiting = Waiting(copies);
+        let (mut known, mut polls) = (copies.known.subscribe(), 0);
+        while self.is_owned() && !is_excused(polls) {
             // The sender lives as long as `self`.
-            while !is_degraded
-                && tokio::time::timeout(DEGRADED_POLL, known.wait_for(is_copied)).await.is_err()
-            {
-                is_degraded = self.is_degraded();
+            if tokio::time::timeout(EXCUSE_POLL, known.wait_for(is_copied)).await.is_ok() {
+                return true;
             }
+            polls = polls.saturating_add(1);
         }
-        match (self.is_owned() && self.may_act(), is_degraded) {
-            (true, false) => Copied::Confirmed,
-            (true, true) => Copied::Degraded,
-            (false, _) => Copied::Uncertain,
-        }
+        false
     }
 
     /// Records where the copy in another cluster ends, and the shard time of its last entry.
@@ -104,12 +166,6 @@ impl Group {
             *last = if is_newer { (copy, now) } else { *last };
             is_newer
         });
-    }
-
-    /// Number of calls that wait in [`Group::until_copied`]; `None` if no other cluster is configured.
-    #[must_use]
-    pub fn waiting_for_copies(&self) -> Option<watch::Receiver<usize>> {
-        Some(self.copies.as_ref()?.waiting.subscribe())
     }
 
     /// Waits until this node has applied an entry after a position.

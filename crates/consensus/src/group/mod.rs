@@ -210,9 +210,15 @@ impl Group {
         self.acts.borrow().covers(self.machine.epoch(), self.clock.boot())
     }
 
-    /// Whether this cluster owns the shard, but this node may not act for it.
+    /// Whether this cluster owns the shard, and this node may at least propose [`Command::World`].
+    #[must_use]
+    pub fn has_consent(&self) -> bool {
+        self.is_owned() && self.acts.borrow().consents(self.machine.epoch(), self.clock.boot())
+    }
+
+    /// Whether this cluster owns the shard, but this node has no consent to act for it.
     pub(crate) fn lacks_permission(&self) -> bool {
-        self.is_owned() && !self.may_act()
+        self.is_owned() && !self.has_consent()
     }
 
     /// Whether this cluster owns the shard, as far as this node has applied its log.

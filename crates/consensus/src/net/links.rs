@@ -412,7 +412,13 @@ fn to_propose_error(problem: Problem) -> ProposeError {
 
 /// Connects to a node of which only the address is known.
 pub(crate) async fn connect(address: &str, tls: Option<&Tls>) -> Result<Client, tonic::Status> {
-    connect_to(endpoint(address, tls)?).await
+    dial(address, tls).await.map(client)
+}
+
+/// The same, for any service at that address.
+pub(crate) async fn dial(address: &str, tls: Option<&Tls>) -> Result<Channel, tonic::Status> {
+    let channel = endpoint(address, tls)?.connect().await;
+    channel.map_err(|error| tonic::Status::unavailable(describe(&error)))
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@
 mod batches;
 mod lane;
 mod links;
+mod newcomer;
 mod service;
 mod snapshots;
 mod starts;
@@ -15,7 +16,8 @@ mod throttle;
 pub(crate) mod wire;
 
 pub(crate) use lane::CallError;
-pub(crate) use links::{CallerIdentity, Links, MESSAGE_BYTES_MAX, connect};
+pub(crate) use links::{CallerIdentity, Links, MESSAGE_BYTES_MAX, connect, dial};
+pub use newcomer::answer_as_new;
 pub(crate) use service::{Service, serve};
 pub(crate) use snapshots::{blocking, receive_rows};
 pub(crate) use starts::{Start, Starts};

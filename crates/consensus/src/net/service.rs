@@ -1,7 +1,7 @@
 //! The server side: handles the requests of peers.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     io,
     pin::Pin,
     sync::{
@@ -20,6 +20,7 @@ use proto::peer::{
     peer_service_server::{PeerService, PeerServiceServer},
     problem::Kind,
     request, response,
+    roster_service_server::{RosterService, RosterServiceServer},
 };
 use storage::{Identity, StateDb};
 use tls::{Incoming, ListenerKind, Tls};
@@ -40,7 +41,7 @@ use crate::{
         consistency,
         members::{self, Change},
     },
-    node::quorum,
+    node::{quorum, roster},
     raft::records,
     versions,
 };
@@ -69,6 +70,9 @@ pub(crate) struct Service {
     pub(crate) stopped: watch::Receiver<Option<String>>,
     pub(crate) request_handler: RwLock<Option<RequestHandler>>,
     pub(crate) starts: Starts,
+    /// See [`roster`].
+    pub(crate) roster: RwLock<Vec<String>>,
+    pub(crate) tls: Option<Tls>,
     /// Limits the rate at which snapshots, and entries as a learner, are received.
     pub(crate) intake: Throttle,
     pub(crate) clock: Arc<ClusterClock>,
@@ -377,13 +381,33 @@ impl PeerService for Served {
             member.ok_or_else(|| Status::invalid_argument("the request lacks the member to admit"))?;
         let (node, member) = (NodeId(member.node), Member::from_record(member));
         let groups = self.0.groups.read().clone();
-        let add = Change::Add { node, member };
-        let admitted = members::change_all(&groups, &add);
+        let has_roster = !self.0.roster.read().is_empty();
+        let admitted = async {
+            if has_roster {
+                Box::pin(roster::remove_predecessors(&groups, self.0.tls.as_ref(), (node, &member))).await?;
+            }
+            members::change_all(&groups, &Change::Add { node, member: member.clone() }).await
+        };
         match tokio::time::timeout(ADMIT_TIMEOUT, admitted).await {
             Ok(Ok(())) => Ok(tonic::Response::new(peer::AdmitResponse {})),
             Ok(Err(error)) => Err(Status::aborted(error.to_string())),
             Err(_) => Err(Status::deadline_exceeded("the node did not catch up in time")),
         }
+    }
+}
+
+#[tonic::async_trait]
+impl RosterService for Served {
+    async fn introduce(&self, _: tonic::Request<peer::Empty>) -> RpcResult<peer::Introduction> {
+        let (identity, groups) = (&self.0.identity, self.0.groups.read().clone());
+        let nodes: BTreeSet<NodeId> = groups.values().flat_map(|group| group.members().into_keys()).collect();
+        Ok(tonic::Response::new(peer::Introduction {
+            cluster: identity.cluster.to_be_bytes().to_vec().into(),
+            node: identity.node.0,
+            voter: members::is_member(&groups, identity.node),
+            members: nodes.into_iter().map(|node| node.0).collect(),
+            roster: self.0.roster.read().clone(),
+        }))
     }
 }
 
@@ -393,7 +417,7 @@ pub(crate) async fn serve(
     service: Arc<Service>,
     tls: Option<Tls>,
 ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
-    let served = PeerServiceServer::new(Served(service))
+    let served = PeerServiceServer::new(Served(Arc::clone(&service)))
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
     let router = tonic::transport::Server::builder()
@@ -401,7 +425,17 @@ pub(crate) async fn serve(
         .initial_connection_window_size(Some(32 << 20))
         .http2_keepalive_interval(Some(Duration::from_secs(1)))
         .http2_keepalive_timeout(Some(Duration::from_secs(3)))
-        .add_service(served);
+        .add_service(served)
+        .add_service(RosterServiceServer::new(Served(service)));
+    accept(router, listener, tls).await
+}
+
+/// Serves the peers that connect, until the future is dropped.
+pub(super) async fn accept(
+    router: tonic::transport::server::Router,
+    listener: tokio::net::TcpListener,
+    tls: Option<Tls>,
+) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
     match tls {
         None => {
             let incoming = TcpIncoming::from(listener).with_nodelay(Some(true));

@@ -52,7 +52,7 @@ pub async fn discover(seeds: &[String], tls: Option<&Tls>) -> Result<Identity, U
         while let Some((seed, response)) = responses.next().await {
             match response {
                 Ok((identity, in_effect)) => return versions::check_joining(in_effect).map(|()| identity),
-                Err(status) => reasons.push(format!("{seed}: {}", status.message())),
+                Err(status) => reasons.push(format!("{seed}: {}", reason(&status))),
             }
         }
         if logged_at.elapsed() >= LOG_INTERVAL {
@@ -60,6 +60,15 @@ pub async fn discover(seeds: &[String], tls: Option<&Tls>) -> Result<Identity, U
             tracing::info!(reasons = reasons.join("; "), "waiting for a member of the cluster to answer");
         }
         tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+}
+
+/// Why a seed has not helped. One that is waiting for a cluster itself has no service for peers yet.
+fn reason(status: &tonic::Status) -> &str {
+    if status.code() == tonic::Code::Unimplemented {
+        "it belongs to no cluster yet"
+    } else {
+        status.message()
     }
 }
 
@@ -104,19 +113,19 @@ fn has_joined(groups: &BTreeMap<ShardId, Group>, node: NodeId) -> bool {
 pub(crate) async fn join_cluster(
     groups: &BTreeMap<ShardId, Group>,
     links: &Links,
-    seeds: &[String],
+    seeds: impl Fn() -> Vec<String>,
     member: &Member,
     failure: &JoinFailure,
 ) {
     let node = links.me().node;
     let mut last_reason = None;
     while !has_joined(groups, node) {
-        for seed in seeds {
-            if let Err(status) = request_admission(links, seed, member).await {
+        for seed in seeds() {
+            if let Err(status) = request_admission(links, &seed, member).await {
                 if status.code() == tonic::Code::Aborted {
                     *failure.lock() = Some(status.message().to_owned());
                 }
-                let reason = format!("{seed}: {}", status.message());
+                let reason = format!("{seed}: {}", reason(&status));
                 if last_reason.as_ref() != Some(&reason) {
                     tracing::warn!(reason, "not admitted to the cluster yet; retrying");
                     last_reason = Some(reason);

@@ -9,6 +9,7 @@ pub(crate) mod probe;
 pub(crate) mod quorum;
 mod replicas;
 pub(crate) mod requests;
+pub(crate) mod roster;
 mod start;
 
 use std::{

@@ -91,6 +91,8 @@ impl Node {
             stopped: stopped.clone(),
             request_handler: RwLock::default(),
             starts: Starts::open(options.path.join("met")),
+            roster: RwLock::default(),
+            tls: options.tls.clone(),
             intake: Throttle::new(options.intake_bytes_per_second),
             clock: Arc::clone(&clock),
             observer: Arc::clone(&options.observer),
@@ -203,11 +205,18 @@ impl Node {
     fn keep_membership(&self, options: NodeOptions) -> impl Future<Output = ()> + use<> {
         let (directory, groups, links) =
             (Arc::clone(&self.directory), self.groups.clone(), self.links.clone());
-        let failure = Arc::clone(&self.join_failure);
+        let (failure, service) = (Arc::clone(&self.join_failure), Arc::clone(&self.service));
         async move {
             let node = directory.identity().node;
             if directory.is_joining() {
-                join::join_cluster(&groups, &links, &options.join, &options.member, &failure).await;
+                let seeds = || {
+                    let mut seeds = service.roster.read().clone();
+                    let more: Vec<_> =
+                        options.join.iter().filter(|seed| !seeds.contains(seed)).cloned().collect();
+                    seeds.extend(more);
+                    seeds
+                };
+                join::join_cluster(&groups, &links, seeds, &options.member, &failure).await;
                 *failure.lock() = None;
                 match directory.finish_joining() {
                     Ok(()) => tracing::info!(%node, "joined the cluster"),

@@ -72,6 +72,24 @@ async fn a_join_without_progress_fails_and_names_the_node() {
     node.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_with_a_new_disk_replaces_its_former_self_if_the_cluster_has_a_roster() {
+    let mut cluster = Cluster::start(3, 2).await;
+    let written = cluster.write(0, 1).await;
+    cluster.replace_disk(2).await;
+    let is_refused =
+        || cluster.node(2).status().join_failure.is_some_and(|reason| reason.contains("is taken"));
+    until("the name is taken", is_refused).await;
+
+    let members = cluster.replica(0, 0).members().into_values();
+    cluster.node(0).set_roster(&members.map(|membership| membership.member.peer).collect::<Vec<_>>());
+    until("the node has joined", || !cluster.node(2).is_joining()).await;
+    let members = cluster.node(1).confirmed_members().await.unwrap();
+    assert!(members.into_keys().eq([1, 2, 103].map(NodeId)));
+    cluster.stop(0).await;
+    assert!(cluster.write(2, 1).await > written);
+}
+
 /// Keeps a node from applying entries while it is set.
 #[derive(Debug, Default)]
 struct Brake(AtomicBool);

@@ -13,11 +13,12 @@ use crate::node::listener;
 
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Node `n` has the id `n + 1`. The first founds the cluster.
+/// Node `n` has the id `n + 1`, and 100 more with each new disk. The first founds the cluster.
 pub(crate) struct Cluster {
     nodes: Vec<Option<Node>>,
     /// Kept open while a node is down, so that nobody else gets its port.
     listeners: Vec<TcpListener>,
+    new_disks: Vec<u64>,
     shards: u16,
     directory: TempDir,
 }
@@ -25,7 +26,13 @@ pub(crate) struct Cluster {
 impl Cluster {
     pub(crate) async fn start(count: usize, shards: u16) -> Self {
         let (nodes, listeners) = (0..count).map(|_| (None, listener())).unzip();
-        let mut cluster = Self { nodes, listeners, shards, directory: tempfile::tempdir().unwrap() };
+        let mut cluster = Self {
+            nodes,
+            listeners,
+            new_disks: vec![0; count],
+            shards,
+            directory: tempfile::tempdir().unwrap(),
+        };
         for number in 0..count {
             cluster.restart(number).await;
             let node = cluster.node(number);
@@ -46,7 +53,7 @@ impl Cluster {
 
     pub(crate) async fn restart_with(&mut self, number: usize, observer: Arc<dyn Observer>) {
         let address = |number: usize| self.listeners[number].local_addr().unwrap().to_string();
-        let (node, shards) = (NodeId(number as u64 + 1), self.shards);
+        let (node, shards) = (NodeId(number as u64 + 1 + 100 * self.new_disks[number]), self.shards);
         let options = NodeOptions {
             identity: Identity { cluster: 1, node, region: RegionId(0), shards, joined: number > 0 },
             member: Member { name: number.to_string(), peer: address(number), ..Member::default() },
@@ -60,6 +67,14 @@ impl Cluster {
 
     pub(crate) async fn stop(&mut self, number: usize) {
         self.nodes[number].take().unwrap().stop().await;
+    }
+
+    /// Starts a node again with an empty directory.
+    pub(crate) async fn replace_disk(&mut self, number: usize) {
+        self.stop(number).await;
+        std::fs::remove_dir_all(self.path(number)).unwrap();
+        self.new_disks[number] += 1;
+        self.restart(number).await;
     }
 
     pub(crate) fn node(&self, number: usize) -> &Node {

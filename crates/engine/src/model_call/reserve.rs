@@ -144,9 +144,11 @@ fn session_budgets(job: &Job) -> Result<Vec<Budget>, Denial> {
 /// Waits until the tenant's budget has room for a call, or has none left.
 async fn reserve_for_tenant(job: &Job, tenant: &str, estimate: Usage) -> Verdict {
     let (services, group) = (&job.context.services, &job.context.group);
-    let account = services.tenants.account(tenant);
-    let balance = || workers::balance((&services.groups, &services.clock), group, tenant);
-    let mut reserving = pin!(account.reserve(estimate, balance));
+    let (account, shares) = (services.tenants.account(tenant), services.workers.shares());
+    let mut reserving = pin!(async {
+        let here = account.reserve(estimate, || shares.balance(group, tenant)).await?;
+        Box::pin(shares.reserve_call(group, tenant, estimate)).await.map(|in_region| (here, in_region))
+    });
     let at_once = reserving.as_mut().now_or_never();
     let has_waited = at_once.is_none();
     let reserved = match at_once {

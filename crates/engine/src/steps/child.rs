@@ -78,7 +78,7 @@ impl Origin {
                 format!("workflow {workflow} has a {what}, which a child cannot take: give it to the parent");
             return Err(permanent("child_lock", message));
         }
-        if declared.durability > self.durability {
+        if declared.durability > Some(self.durability) {
             let message =
                 format!("workflow {workflow} needs the durability `geo`: start its parent with that");
             return Err(permanent("child_durability", message));
@@ -155,7 +155,10 @@ pub(super) async fn propose_child(
 ) -> Result<(), Failure> {
     let gate = job.context.services.admission.gate();
     // It does not wait for room, because parents that wait for their children could take all of it.
-    let _room = gate.as_ref().map(|gate| gate.admit_child(&origin.tenant)).transpose()?;
+    let _room = match &gate {
+        Some(gate) => Some(gate.admit_child(&origin.tenant).await?),
+        None => None,
+    };
     let exists = || job.context.group.latest().session(child).is_some();
     loop {
         store_definition(job, definition).await?;

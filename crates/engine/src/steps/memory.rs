@@ -1,19 +1,21 @@
-//! Memory: writes, reads, searches or deletes records, which may belong to another shard than the session.
+//! Memory: writes, reads, searches or deletes records, which may belong to another shard or region than the session.
 
-use std::{pin::pin, time::Duration};
+use std::{pin::pin, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use ids::{ShardId, Timestamp};
+use consensus::Group;
+use ids::{RegionId, ShardId, Timestamp};
 use machine::{
-    Command, Durability, Failure, FailureClass, Key, MemoryRequest, MemoryUpdate, Outcome, Read as _,
-    Refusal, Report, Row, Work, limits,
+    Command, Durability, Failure, FailureClass, Key, MemoryRequest, MemoryUpdate, Name, NameKind, Outcome,
+    Read as _, Refusal, Report, Row, Work, limits,
 };
-use memory::{Embedder, Found, Match, Namespace, Query, Record};
+use memory::{Embedded, Embedder, Match, Namespace, Query, Record};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use workflow::{Memory, MemoryOperation, evaluate::Template};
 
 use crate::{
+    admission::{MemoryCall, MemoryReply, Place, StepGate},
     embedder::StepEmbedder,
     job::Job,
     model_call::{embedding_link, reserve_search},
@@ -59,10 +61,14 @@ pub(super) async fn use_memory(job: &Job, memory: &Memory, permit: &mut Permit<'
             let life = workflow::MemoryLife { ttl_ms, ..*life };
             let Some(metadata) = metadata(job, expression).await? else { return Ok(Plan::Gone) };
             let records = vec![life.record(key.clone(), content, metadata.to_string().into())];
-            update_durably(job, &namespace, MemoryUpdate::Write { request, records }).await?;
-            json!({"key": key})
+            let update = update_durably(job, &namespace, MemoryUpdate::Write { request, records });
+            across_regions(job, permit, update).await?;
+            to_bytes(&json!({"key": key}))
         }
-        MemoryOperation::Read(_) => read(&namespace, &next()).await?,
+        MemoryOperation::Read(_) => {
+            let key = next();
+            across_regions(job, permit, read(job, &namespace, key)).await?
+        }
         MemoryOperation::Search { limit, min_score, half_life_ms, .. } => {
             let (text, prefix, context) = (next(), next(), next());
             let metadata = metadata(job, expression).await?;
@@ -75,42 +81,103 @@ pub(super) async fn use_memory(job: &Job, memory: &Memory, permit: &mut Permit<'
             };
             let (limit, min_score, half_life_ms) = (limit.map(usize::from), *min_score, *half_life_ms);
             let query = Query { text, prefix, context, metadata, limit, min_score, half_life_ms };
-            until_current(&namespace).await;
+            let region = across_regions(job, permit, other_region(job, &namespace)).await?;
             let may_go_on =
                 permit.released_if_pending(Box::pin(reserve_search(job, &query.text)).as_mut()).await?;
             if !may_go_on {
                 return Ok(Plan::Gone);
             }
             // The search may wait for a vendor.
-            let (found, billed) = permit.released(pin!(search(job, &namespace, query))).await?;
+            let (found, billed) = permit.released(pin!(search(job, (&namespace, region), query))).await?;
             if let Some(reason) = found.degraded {
                 let Work { session, step, .. } = job.work;
                 tracing::warn!(%session, %step, reason, "memory is searched by words only");
             }
             report = billed;
-            best_that_fit(found.matches)
+            found.output
         }
         MemoryOperation::Delete(_) => {
             let key = next();
             let keys = vec![key.clone()];
             let request = memory_request(job);
-            update_durably(job, &namespace, MemoryUpdate::Remove { request, keys, if_version: None }).await?;
-            json!({"key": key})
+            let update =
+                update_durably(job, &namespace, MemoryUpdate::Remove { request, keys, if_version: None });
+            across_regions(job, permit, update).await?;
+            to_bytes(&json!({"key": key}))
         }
     };
-    Ok(Plan::with_report(completed(Bytes::from(result.to_string()))?, report))
+    Ok(Plan::with_report(completed(result)?, report))
 }
 
 /// Searches a namespace. Also returns the report of the call that has embedded the text.
 async fn search(
     job: &Job,
-    namespace: &Namespace,
+    (namespace, region): (&Namespace, Option<RegionId>),
     query: Query,
-) -> Result<(Found, Option<Box<Report>>), Failure> {
+) -> Result<(MemoryReply, Option<Box<Report>>), Failure> {
     let embedder = embedding_link(job).map(|link| StepEmbedder { job, link, report: Mutex::new(None) });
     let text_embedder = embedder.as_ref().map(|embedder| embedder as &dyn Embedder);
-    let found = job.context.services.memory.search_with(namespace, query, text_embedder).await;
-    Ok((found.map_err(unreadable)?, embedder.and_then(|embedder| embedder.report.into_inner())))
+    let reply = if let Some(region) = region {
+        let embedded = match text_embedder {
+            Some(embedder) => Embedded::of(embedder, &namespace.tenant, &query.text).await,
+            None => None,
+        };
+        call(job, (namespace, region), MemoryCall::Search(query, embedded)).await?
+    } else {
+        let found = job.context.services.memory.search_with(namespace, query, text_embedder).await;
+        let found = found.map_err(unreadable)?;
+        MemoryReply { output: to_bytes(&best_that_fit(found.matches)), degraded: found.degraded }
+    };
+    Ok((reply, embedder.and_then(|embedder| embedder.report.into_inner())))
+}
+
+/// Waits for something that in a world may take round trips to other regions, during which other steps may run.
+async fn across_regions<T>(job: &Job, permit: &mut Permit<'_>, wait: impl Future<Output = T>) -> T {
+    let mut wait = Box::pin(wait);
+    if job.context.services.mesh.is_some() { permit.released(wait.as_mut()).await } else { wait.await }
+}
+
+/// The gate of a node in a world. Steps may begin before it is set.
+async fn gate(job: &Job) -> Arc<dyn StepGate> {
+    loop {
+        if let Some(gate) = job.context.services.admission.gate() {
+            return gate;
+        }
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+}
+
+fn name_of(namespace: &Namespace) -> Name {
+    Name::new(NameKind::Namespace, &namespace.tenant, &namespace.name)
+}
+
+/// Where a namespace lives. A step that `creates` it claims a free one.
+async fn place(job: &Job, namespace: &Namespace, creates: bool) -> Result<Place, Failure> {
+    if job.context.services.mesh.is_none() {
+        return Ok(Place::Here { is_claimed: false });
+    }
+    gate(job).await.find_namespace(&name_of(namespace), creates).await
+}
+
+/// The region of a namespace, if that is another one. Otherwise waits until it can be read here.
+async fn other_region(job: &Job, namespace: &Namespace) -> Result<Option<RegionId>, Failure> {
+    if let Place::Elsewhere(region) = place(job, namespace, false).await? {
+        return Ok(Some(region));
+    }
+    until_current(namespace).await;
+    Ok(None)
+}
+
+async fn call(
+    job: &Job,
+    (namespace, region): (&Namespace, RegionId),
+    call: MemoryCall,
+) -> Result<MemoryReply, Failure> {
+    gate(job).await.call_namespace(region, &name_of(namespace), call).await
+}
+
+fn to_bytes(output: &Value) -> Bytes {
+    output.to_string().into()
 }
 
 /// The value of a step's expression; without one, an empty object.
@@ -121,13 +188,31 @@ async fn metadata(job: &Job, expression: Option<&str>) -> Result<Option<Value>, 
     parse(&text).map(Some).map_err(invalid)
 }
 
-/// Updates a namespace, so that the update lasts as long as the session's own state.
+/// Updates a namespace of any region, so that the update lasts as long as the session's own state.
 async fn update_durably(job: &Job, namespace: &Namespace, change: MemoryUpdate) -> Result<(), Failure> {
     let Namespace { group, tenant, name } = namespace;
-    let gate = job.context.services.admission.gate();
-    let room = gate.map(|gate| gate.admit_records(group, (tenant, name), &change)).transpose()?;
-    update(namespace, change).await?;
-    drop(room);
+    loop {
+        let is_claimed = match place(job, namespace, matches!(change, MemoryUpdate::Write { .. })).await? {
+            Place::Here { is_claimed } => is_claimed,
+            Place::Elsewhere(region) => {
+                return call(job, (namespace, region), MemoryCall::Update(change)).await.map(drop);
+            }
+        };
+        let gate = job.context.services.admission.gate();
+        let _room = match &gate {
+            Some(gate) => Some(gate.admit_records(group, (tenant, name), &change).await?),
+            None => None,
+        };
+        let mut command =
+            Command::Memory { tenant: tenant.clone(), namespace: name.clone(), update: change.clone() };
+        if is_claimed {
+            command = Command::Named { name: Box::new(name_of(namespace)), command: Box::new(command) };
+        }
+        if update(group, &command).await? {
+            break;
+        }
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
     let session = job.context.group.latest().session(job.work.session);
     if session.is_some_and(|session| session.durability == Durability::Geo) {
         while !namespace.group.until_copied(Timestamp(u64::MAX)).await.may_proceed() {
@@ -150,7 +235,8 @@ fn duration_ms(text: &str) -> Result<u64, Failure> {
 }
 
 /// The best matches that fit into the output of a step.
-fn best_that_fit(matches: Vec<Match>) -> Value {
+#[must_use]
+pub fn best_that_fit(matches: Vec<Match>) -> Value {
     let mut room = limits::VALUE_BYTES_MAX - 2;
     let fitting = matches.into_iter().map(|found| json!(Record::from(found))).take_while(|record| {
         let left = room.checked_sub(record.to_string().len() + 1);
@@ -210,18 +296,17 @@ fn unreadable(error: impl std::fmt::Display) -> Failure {
 }
 
 /// Updates a namespace, however long that takes: no session fails because a shard has no leader. Losing leadership of
-/// the session ends the wait.
-async fn update(namespace: &Namespace, update: MemoryUpdate) -> Result<(), Failure> {
-    let Namespace { group, tenant, name } = namespace.clone();
-    let command = Command::Memory { tenant, namespace: name, update };
+/// the session ends the wait. Returns false if the region has given the namespace up.
+async fn update(group: &Group, command: &Command) -> Result<bool, Failure> {
     loop {
         match group.propose(command.clone()).await {
             Ok(Outcome::Refused(Refusal::TooLarge { what, limit })) => {
                 let message = format!("{what} exceeds the limit of {limit}");
                 return Err(Failure::new(FailureClass::Permanent, "memory_too_large", message));
             }
+            Ok(Outcome::Refused(Refusal::NameNotHeld)) => return Ok(false),
             Ok(Outcome::Refused(refusal)) => return Err(invalid(format!("refused: {refusal:?}"))),
-            Ok(_) => return Ok(()),
+            Ok(_) => return Ok(true),
             Err(error) => tracing::debug!(%error, "memory not updated; retrying"),
         }
         tokio::time::sleep(RETRY_PAUSE).await;
@@ -236,14 +321,25 @@ async fn until_current(namespace: &Namespace) {
     }
 }
 
-async fn read(namespace: &Namespace, key: &str) -> Result<Value, Failure> {
-    until_current(namespace).await;
+async fn read(job: &Job, namespace: &Namespace, key: String) -> Result<Bytes, Failure> {
+    match other_region(job, namespace).await? {
+        Some(region) => Ok(call(job, (namespace, region), MemoryCall::Read(key)).await?.output),
+        None => Ok(to_bytes(&read_record(namespace, &key).map_err(unreadable)?)),
+    }
+}
+
+/// A record as the output of a step, as of this node's replica; null if there is none.
+///
+/// # Errors
+///
+/// Stored rows cannot be read.
+pub fn read_record(namespace: &Namespace, key: &str) -> Result<Value, storage::Error> {
     let view = namespace.group.latest();
     let found = machine::namespace(&view, &namespace.tenant, &namespace.name);
     let record = found.and_then(|(id, _)| match view.get(&Key::Memory(id, key.to_owned())) {
         Some(Row::Memory(record)) => Some(json!(Record::new(key.to_owned(), &record))),
         _ => None,
     });
-    view.check().map_err(unreadable)?;
+    view.check()?;
     Ok(record.unwrap_or_default())
 }

@@ -18,6 +18,7 @@ use workers::Rank;
 use workflow::{Spec, Task, Use};
 
 pub(crate) use self::memory::memory_texts;
+pub use self::memory::{best_that_fit, read_record};
 use crate::{
     job::Job,
     model_call, outbound,

@@ -3,6 +3,7 @@
 mod convert;
 mod measure;
 mod memory;
+mod regions;
 mod schedules;
 mod services;
 mod sessions;

@@ -65,10 +65,11 @@ impl Services {
             .add_service(ScheduleServiceServer::new(Service { gateway: Arc::clone(gateway) }))
             .add_service(WorkerServiceServer::new(Service { gateway: Arc::clone(gateway) }))
             .add_service(gateway.regions.server())
-            .add_service(gateway.regions.witness())
+            .add_service(super::regions::server(gateway))
             .add_service(health.max_decoding_message_size(PUBLIC_MESSAGE_BYTES_MAX))
             .add_service(reflection.max_decoding_message_size(PUBLIC_MESSAGE_BYTES_MAX));
-        Ok(Self { gateway: Arc::clone(gateway), sessions, large_sessions, others: others.prepare(), http })
+        let others = gateway.regions.with_witness(others).prepare();
+        Ok(Self { gateway: Arc::clone(gateway), sessions, large_sessions, others, http })
     }
 
     /// Admits a call before its message is buffered, runs it and measures it. The services for other clusters have no

@@ -286,7 +286,7 @@ fn finish(
 
 fn to_error(error: ApiError) -> StartError {
     let status = grpc_code(&error).into();
-    let ApiError { code, detail: mut message, retry_after_ms } = error;
+    let ApiError { code, detail: mut message, retry_after_ms, .. } = error;
     message.truncate(message.floor_char_boundary(MESSAGE_BYTES_MAX));
     message.shrink_to_fit();
     StartError { status, code: code.name.to_owned(), message, retry_after_ms: retry_after_ms.unwrap_or(0) }

@@ -23,8 +23,8 @@ pub(super) async fn status(State(gateway): State<Arc<Gateway>>) -> Json<Standby>
 }
 
 pub(super) async fn promote(State(gateway): State<Arc<Gateway>>, body: Body) -> Result<Json<Promoted>> {
-    let Promote { force } = parse(body)?;
-    gateway.regions.promote(force).await.map(Json)
+    let request: Promote = parse(body)?;
+    Box::pin(gateway.regions.promote_as(request)).await.map(Json)
 }
 
 pub(super) async fn degrade(State(gateway): State<Arc<Gateway>>, body: Body) -> Result<Json<Done>> {
@@ -48,6 +48,8 @@ pub(super) async fn orphans(State(gateway): State<Arc<Gateway>>, Tenant(tenant):
 /// Tells load balancers which cluster takes requests.
 pub(super) async fn active(State(gateway): State<Arc<Gateway>>) -> (StatusCode, Json<Activity>) {
     let activity = gateway.regions.activity(gateway.grpc_port, || gateway.cluster.not_ready());
+    let activity = Activity { places_names: gateway.sessions.starts.names.are_placed(), ..activity };
+    let activity = Activity { shares_state: gateway.cluster.shares_state(), ..activity };
     let status = if activity.status == "active" { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     (status, Json(activity))
 }

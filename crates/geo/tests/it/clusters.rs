@@ -54,7 +54,7 @@ fn run(seeds: u64, count: usize, mutant: Option<Mutant>) -> Result<Coverage, Str
 fn one_of_the_clusters_acts_and_has_everything_that_must_not_be_lost() {
     let seeds = std::env::var("SEEDS").map_or(2_500, |seeds| seeds.parse().unwrap());
     let steps = seeds * (STEPS + RECOVERY_STEPS);
-    for (count, acknowledged_min) in [(2, 0), (3, 2 * seeds)] {
+    for (count, acknowledged_min) in [(2, seeds), (3, 2 * seeds)] {
         let Coverage { states, takeovers, acknowledged, acting } = run(seeds, count, None).unwrap();
         println!(
             "{count} clusters: {seeds} seeds, {steps} steps, {} states, {takeovers} takeovers",
@@ -79,8 +79,12 @@ fn every_broken_rule_is_noticed() {
         Mutant::CountFromArrival,
         Mutant::StaleLeaderGrants,
         Mutant::IgnoreStall,
+        Mutant::AloneUnrecorded,
+        Mutant::CaughtUpUnconfirmed,
+        Mutant::CaughtUpAtOnce,
     ] {
-        let Err(violation) = run(2_500, 3, Some(mutant)) else { panic!("{mutant:?} is not caught") };
+        let found = run(2_500, 3, Some(mutant)).and_then(|_| run(2_500, 2, Some(mutant)));
+        let Err(violation) = found else { panic!("{mutant:?} is not caught") };
         println!("{mutant:?}: {violation}");
     }
 }

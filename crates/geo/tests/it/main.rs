@@ -4,5 +4,6 @@
 #![allow(clippy::print_stdout, reason = "how much was explored is the result")]
 
 mod clusters;
+mod shares;
 mod witness;
 mod world;

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use geo::{Claim, Lease, PeerClock, Terms, Witness};
+use geo::{Claim, Lease, PeerClock, Standbys, Terms, Witness};
 use ids::{Epoch, Position};
 use machine::{Lineage, OwnershipRow};
 use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
@@ -33,8 +33,10 @@ struct Cluster {
     taken: Option<u64>,
     /// How far the others have confirmed its entries.
     confirmed: Vec<Lineage>,
-    /// When it last heard from the owner.
-    heard: Duration,
+    /// Until when it may acknowledge what no other cluster has.
+    alone_until: Duration,
+    /// What the witness last said of a time without such consent, and where the log ended then.
+    quiet: Option<(u64, Lineage)>,
     /// Until when its machine is paused, and the time that its clock has lost in all pauses.
     paused_until: Duration,
     lost: Duration,
@@ -59,7 +61,7 @@ impl Cluster {
 /// What is still on its way.
 enum Message {
     /// Consent to a cluster's probe.
-    Granted { to: usize, epoch: u64, probe: u64 },
+    Granted { to: usize, epoch: u64, probe: u64, is_alone: bool, quiet: Option<u64> },
     /// Where a copy ended, and the time of its cluster.
     Progress { to: usize, from: usize, copy: Lineage, clock: Duration },
 }
@@ -89,6 +91,12 @@ pub(crate) enum Mutant {
     StaleLeaderGrants,
     /// An owner keeps its lease although its clock has stood still.
     IgnoreStall,
+    /// An owner goes on alone without telling the witness.
+    AloneUnrecorded,
+    /// An owner says that its standby has caught up before that has confirmed anything.
+    CaughtUpUnconfirmed,
+    /// The witness forgets that an owner has gone on alone as soon as it is told, whatever it has promised.
+    CaughtUpAtOnce,
 }
 
 pub(crate) struct World {
@@ -121,14 +129,15 @@ impl World {
             lease: (0, Lease::new(TERMS)),
             taken: None,
             confirmed: vec![Lineage::default(); count],
-            heard: now,
+            alone_until: Duration::ZERO,
+            quiet: None,
             paused_until: Duration::ZERO,
             lost: Duration::ZERO,
             clocks: vec![PeerClock::new(now, now); count],
             compared: vec![now; count],
         };
-        let mut witness = Witness::new(now, TERMS);
-        let ownership = witness.decide(now, None, (id(0), Epoch(1)), Claim::Own);
+        let mut witness = Witness::new(now, TERMS, 0);
+        let ownership = witness.decide(now, None, (id(0), Epoch(1)), Claim::Own(Standbys::AsBefore));
         Self {
             now,
             clusters: (0..count).map(cluster).collect(),
@@ -184,7 +193,7 @@ impl World {
         let epoch = Epoch(self.clusters[this].last().epoch);
         let witness = self.clusters.len();
         if !self.reaches(this, witness) {
-            return (self.mutant == Some(Mutant::StaleLeaderGrants) && claim == Claim::Own)
+            return (self.mutant == Some(Mutant::StaleLeaderGrants) && matches!(claim, Claim::Own(_)))
                 .then_some(epoch.0);
         }
         let known = self.ownership?;
@@ -205,16 +214,25 @@ impl World {
         }
         if self.clusters[this].last().owner == this {
             let probe = self.clusters[this].lease.1.probe(now);
-            if let Some(epoch) = self.claim(this, Claim::Own) {
-                self.send(Message::Granted { to: this, epoch, probe });
+            let standbys = self.standbys(this);
+            let is_alone = standbys == Standbys::Lacking;
+            let is_silent = is_alone && self.mutant == Some(Mutant::AloneUnrecorded);
+            if let Some(epoch) =
+                self.claim(this, Claim::Own(if is_silent { Standbys::AsBefore } else { standbys }))
+            {
+                let is_early = self.mutant == Some(Mutant::CaughtUpAtOnce);
+                if is_early && !is_alone {
+                    self.ownership = self.ownership.map(|known| OwnershipRow { alone: None, ..known });
+                }
+                let quiet = self.witness.quiet(self.now);
+                self.send(Message::Granted { to: this, epoch, probe, is_alone, quiet });
                 return;
             }
         }
         let is_held = self.clusters[this].lease.1.is_held(now);
         if self.clusters[this].taken.filter(|_| is_held).is_none() {
-            let heard = if self.clusters.len() > 2 { self.now } else { self.clusters[this].heard };
             let probe = self.clusters[this].lease.1.probe(now);
-            let taken = self.claim(this, Claim::TakeOver { silent: self.now - heard });
+            let taken = self.claim(this, Claim::TakeOver { silent: Duration::ZERO });
             self.clusters[this].taken = taken;
             let Some(epoch) = taken.filter(|_| self.random.random_bool(0.9)) else { return };
             self.clusters[this].lease.0 = epoch;
@@ -242,10 +260,24 @@ impl World {
         }
     }
 
+    /// What an owner tells the witness. With two standbys, it goes on alone in some walks, as for `local` sessions.
+    fn standbys(&self, this: usize) -> Standbys {
+        let is_needed = self.clusters.len() == 2 || self.calm == 250;
+        let (cluster, is_hasty) = (&self.clusters[this], self.mutant == Some(Mutant::CaughtUpUnconfirmed));
+        match cluster.quiet {
+            _ if is_needed && self.others(this).is_empty() => Standbys::Lacking,
+            Some((quiet, end)) if is_hasty || cluster.confirmed.iter().any(|copy| end.is_held_by(copy)) => {
+                Standbys::CaughtUp { quiet }
+            }
+            _ => Standbys::AsBefore,
+        }
+    }
+
     fn check_clock(&mut self, this: usize, other: usize, reading: Duration) {
         let (now, cluster) = (self.clock(this), &mut self.clusters[this]);
         if cluster.clocks[other].stall(now, reading).is_some() && self.mutant != Some(Mutant::IgnoreStall) {
             cluster.lease.1.void();
+            cluster.alone_until = Duration::ZERO;
         }
     }
 
@@ -263,7 +295,6 @@ impl World {
         };
         let Some(source) = self.others(this).into_iter().max_by_key(rank) else { return };
         let (there, here) = (&self.clusters[source], &self.clusters[this]);
-        let is_owner = there.last().owner == source;
         let continues = there.log.starts_with(&here.log) || self.mutant == Some(Mutant::NoChain);
         if there.log.len() > here.log.len() && continues {
             let more = &there.log[here.log.len()..];
@@ -272,9 +303,6 @@ impl World {
         } else if there.last().epoch > here.last().epoch && !there.log.starts_with(&here.log) {
             // It has entries that the new owner lacks: an operator copies the other cluster again.
             self.clusters[this].log = there.log.clone();
-        }
-        if is_owner {
-            self.clusters[this].heard = self.now;
         }
     }
 
@@ -286,13 +314,22 @@ impl World {
                 Message::Granted { to, .. } | Message::Progress { to, .. } if self.is_paused(to) => {
                     self.messages.push((self.clusters[to].paused_until, message));
                 }
-                Message::Granted { to, epoch, mut probe } => {
+                Message::Granted { to, epoch, mut probe, is_alone, quiet } => {
                     let (now, lease) = (self.clock(to), &mut self.clusters[to].lease);
                     if self.mutant == Some(Mutant::CountFromArrival) {
                         probe = lease.1.probe(now);
                     }
                     lease.0 = lease.0.max(epoch);
+                    let before = lease.1.until();
                     lease.1.granted(probe);
+                    let (until, end) = (lease.1.until(), self.clusters[to].lineage());
+                    let cluster = &mut self.clusters[to];
+                    if until > before {
+                        cluster.alone_until = if is_alone { until } else { Duration::ZERO };
+                    }
+                    if quiet != cluster.quiet.map(|(known, _)| known) {
+                        cluster.quiet = quiet.map(|quiet| (quiet, end));
+                    }
                 }
                 Message::Progress { to, from, copy, clock } => {
                     self.check_clock(to, from, clock);
@@ -305,7 +342,7 @@ impl World {
         }
     }
 
-    /// Of three clusters, the owner acknowledges its last entry if another one has it.
+    /// The owner acknowledges its last entry if another cluster has it, or if it may go on alone.
     fn acknowledge(&mut self, this: usize) {
         let cluster = &self.clusters[this];
         let here = cluster.lineage();
@@ -317,7 +354,7 @@ impl World {
         let may_act =
             self.acts(this) || self.mutant == Some(Mutant::AcknowledgeLate) && cluster.last().owner == this;
         // The first entry of an epoch acknowledges nothing.
-        if is_held && may_act && here.position > here.begin && self.clusters.len() > 2 {
+        if (is_held || self.clock(this) < cluster.alone_until) && may_act && here.position > here.begin {
             // It stands for the earlier entries of its epoch.
             self.acknowledged.retain(|(_, entry)| entry.epoch != cluster.last().epoch);
             self.acknowledged.push((cluster.log.len() - 1, cluster.last()));
@@ -369,13 +406,15 @@ impl World {
             // Another node leads the witness, and does not know what its predecessor has promised.
             40..46 => {
                 let is_free = self.mutant == Some(Mutant::ForgetPromise);
-                self.witness = Witness::new(if is_free { Duration::ZERO } else { self.now }, TERMS);
+                let term = u64::try_from(self.now.as_millis()).unwrap();
+                self.witness = Witness::new(if is_free { Duration::ZERO } else { self.now }, TERMS, term);
             }
             // Another node leads the cluster. Responses to its predecessor do not reach it.
             46..52 => {
                 let cluster = &mut self.clusters[this];
                 cluster.lease.1.void();
-                (cluster.lease.0, cluster.taken) = (0, None);
+                (cluster.lease.0, cluster.taken, cluster.alone_until, cluster.quiet) =
+                    (0, None, Duration::ZERO, None);
             }
             // A planned hand-over, as the last entry of the owner.
             52..70 if self.acts(this) => {

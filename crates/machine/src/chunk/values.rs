@@ -76,7 +76,7 @@ impl Command {
             }
             Self::Signal { payload: value, .. }
             | Self::Approve { approval: Approval { decision: Decision::Edit(value), .. }, .. } => vec![value],
-            Self::Once { command: Some(command), .. } => command.values_mut(),
+            Self::Once { command: Some(command), .. } | Self::Named { command, .. } => command.values_mut(),
             _ => Vec::new(),
         }
     }
@@ -107,6 +107,7 @@ impl Command {
                 visit(value);
                 Some(*session)
             }
+            Self::Named { command, .. } => command.visit_values(visit),
             Self::Once { command, .. } => command.as_ref()?.visit_values(visit),
             Self::PutDefinition(_)
             | Self::ApplyWorkflow { .. }
@@ -137,12 +138,16 @@ impl Command {
             | Self::LimitQueue { .. }
             | Self::Token(_)
             | Self::LimitTenant { .. }
+            | Self::RecordRegionUse(_)
             | Self::ResumeTenant { .. }
             | Self::Tenant { .. }
             | Self::Tally
+            | Self::Names(_)
+            | Self::World(_)
             | Self::Finalize { .. }
             | Self::BeginEpoch { .. }
             | Self::SetDegraded(_)
+            | Self::SetDrained { .. }
             | Self::RecordOwnership { .. }
             | Self::Audit(_)
             | Self::PutChunk(_)

@@ -55,6 +55,8 @@ pub struct ShardRow {
     pub chunks: u64,
     /// Their size as they are stored, in bytes.
     pub chunk_bytes: u64,
+    /// How often it has been restored or recovered while it had markers or pointers of names. Since feature level 5.
+    pub restores: u32,
 }
 
 /// A session. Every command copies it, so large parts are on the heap.

@@ -184,6 +184,8 @@ pub(crate) fn rows() -> Vec<(String, Key, Row)> {
     all.push((Key::Unreferenced(Digest([96; 32])), Row::Unreferenced(unreferenced)));
     all.push((Key::CacheCleared("t".into()), Row::CacheCleared(Position(125))));
     all.push((Key::Ownership("o".into()), Row::Ownership(Box::new(ownership()))));
+    let alone = machine::OwnershipRow { alone: Some(163), ..ownership() };
+    all.push((Key::Ownership("p".into()), Row::Ownership(Box::new(alone))));
     all.push((
         Key::Shard,
         Row::Shard(Box::new(ShardRow { degraded: true, limited_at: Position(202), ..ShardRow::default() })),
@@ -214,6 +216,8 @@ pub(crate) fn rows() -> Vec<(String, Key, Row)> {
     ));
     all.extend(imports::rows(&session_row));
     all.extend(crate::tokens::rows());
+    all.extend(crate::names::rows());
+    all.extend(crate::state::rows());
     all.extend(crate::spend::rows());
     all.extend(crate::audit::rows());
     all.extend(crate::conversations::rows(session()));
@@ -226,7 +230,7 @@ pub(crate) fn rows() -> Vec<(String, Key, Row)> {
     let tenures =
         [MoveCause::Unknown, MoveCause::Handover, MoveCause::Forced, MoveCause::Failover].map(|cause| {
             let succession = Succession { location: "eu".into(), cause };
-            Tenure { since: Timestamp(704), epoch: Epoch(705), owner: 706, succession }
+            Tenure { since: Timestamp(704), epoch: Epoch(705), owner: 706, succession, drained: Vec::new() }
         });
     all.push((Key::Tenures, Row::Tenures(tenures.into())));
     all.extend(crate::ledger::rows(
@@ -255,6 +259,7 @@ pub(crate) fn rows() -> Vec<(String, Key, Row)> {
             Row::MemoryChange(_) => "MemoryChange".to_owned(),
             Row::MemoryUsage(_) => "MemoryUsage".to_owned(),
             Row::Ownership(_) => "Ownership".to_owned(),
+            Row::RegionUse(_) => "RegionUse".to_owned(),
             Row::Tenures(_) => "Tenures".to_owned(),
             Row::Schedule(_) => "Schedule".to_owned(),
             Row::Queued(_) => "Queued".to_owned(),
@@ -280,6 +285,10 @@ pub(crate) fn rows() -> Vec<(String, Key, Row)> {
             Row::Tenant(_) => "Tenant".to_owned(),
             Row::Tally(_) => "Tally".to_owned(),
             Row::TallyCursor(_) => "TallyCursor".to_owned(),
+            Row::World(_) => "World".to_owned(),
+            Row::Marker(_) => "Marker".to_owned(),
+            Row::Pointer(_) => "Pointer".to_owned(),
+            Row::Directory(_) => "Directory".to_owned(),
             Row::Present => "Present".to_owned(),
         };
         (name, key, row)

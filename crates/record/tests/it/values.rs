@@ -224,6 +224,7 @@ pub(crate) fn commands() -> Vec<(String, Command)> {
     all.extend(admission::commands());
     all.push(Command::Delete { session: session() });
     all.extend([true, false].map(Command::SetDegraded));
+    all.extend([true, false].map(|is_drained| Command::SetDrained { location: "eu".into(), is_drained }));
     all.extend([machine::Revision::New(305), machine::Revision::Copy(0)].map(|revision| {
         Command::ApplyWorkflow {
             tenant: "t".into(),
@@ -240,6 +241,8 @@ pub(crate) fn commands() -> Vec<(String, Command)> {
     all.push(Command::PutDefinition(Arc::new(Definition { nodes: vec![call], ..definition() })));
     all.extend(imports::commands());
     all.extend(crate::tokens::commands());
+    all.extend(crate::names::commands());
+    all.extend(crate::state::commands());
     all.extend(crate::spend::commands());
     all.extend(crate::audit::commands());
     all.extend(crate::conversations::commands(session()));
@@ -254,7 +257,7 @@ fn import(durability: Durability) -> Command {
 }
 
 pub(crate) fn ownership() -> OwnershipRow {
-    OwnershipRow { owner: 160, epoch: Epoch(161), begun: Epoch(162) }
+    OwnershipRow { owner: 160, epoch: Epoch(161), begun: Epoch(162), alone: None }
 }
 
 fn command_name(command: &Command) -> &'static str {
@@ -287,9 +290,14 @@ fn command_name(command: &Command) -> &'static str {
         Command::Finalize { .. } => "Finalize",
         Command::BeginEpoch { .. } => "BeginEpoch",
         Command::SetDegraded(_) => "SetDegraded",
+        Command::SetDrained { .. } => "SetDrained",
         Command::RecordOwnership { .. } => "RecordOwnership",
         Command::LimitQueue { .. } => "LimitQueue",
         Command::Token(_) => "Token",
+        Command::Named { .. } => "Named",
+        Command::Names(_) => "Names",
+        Command::World(_) => "World",
+        Command::RecordRegionUse(_) => "RecordRegionUse",
         Command::LimitTenant { .. } => "LimitTenant",
         Command::ResumeTenant { .. } => "ResumeTenant",
         Command::Tenant { .. } => "Tenant",
@@ -346,6 +354,9 @@ pub(crate) fn outcomes() -> Vec<(String, Outcome)> {
         Refusal::Locked(session()),
         Refusal::OtherVersion { key: "k".into(), version: 158 },
         Refusal::NotEnded(session()),
+        Refusal::ClaimedBy(RegionId(2)),
+        Refusal::NameNotHeld,
+        Refusal::NameInUse,
         Refusal::MissingChunk(Digest([24; 32])),
         Refusal::NotCorrectable { step: "a/b".into(), reason: "has completed".into() },
     ];

@@ -8,11 +8,12 @@ use std::{
 use api::standby::{CopyState, PartnerCluster, PartnerStatus, WitnessStatus};
 use ids::{Epoch, ShardId};
 use machine::Lineage;
+use mesh::is_silence;
 use proto::peer::{DescribeResponse, describe_response::Shard};
 use tokio::time::Instant;
 use tonic::Status;
 
-use super::{calls::is_silence, messages::to_cluster};
+use super::messages::to_cluster;
 
 /// How long an answer counts as news.
 pub(crate) const NEWS_MAX: Duration = Duration::from_secs(4);
@@ -80,6 +81,16 @@ impl Known {
             unheard_since: Instant::now(),
             steady_since: Instant::now(),
         }
+    }
+
+    /// Makes room for further nodes.
+    pub(crate) fn grow(&mut self, nodes: usize) {
+        self.nodes.resize_with(nodes, Node::default);
+    }
+
+    /// Whether a node has answered lately.
+    pub(crate) fn is_recent(&self, number: usize) -> bool {
+        self.nodes[number].heard_at.is_some_and(|at| at.elapsed() < NEWS_MAX)
     }
 
     /// Begins to count silence. Nobody has been asked before, however long the node took to start.
@@ -259,10 +270,14 @@ impl Known {
             .unwrap_or_else(|| Status::unavailable("partner.urls lacks its nodes"))
     }
 
-    /// Whether every node of a cluster acts as owner only with consent, as far as they have answered.
-    pub(crate) fn needs_consent(&self, cluster: u128) -> bool {
-        let mut nodes = self.nodes.iter().filter(|node| node.cluster == Some(cluster)).peekable();
-        nodes.peek().is_some() && nodes.all(|node| node.needs_consent)
+    /// Whether a node of a cluster has said that it acts as owner without consent.
+    pub(crate) fn acts_without_consent(&self, cluster: u128) -> bool {
+        self.nodes.iter().any(|node| node.cluster == Some(cluster) && !node.needs_consent)
+    }
+
+    /// Whether no other cluster has answered for so long that it is no pause.
+    pub(crate) fn is_deserted(&self) -> bool {
+        self.answering() == 0 && self.unheard_since.elapsed() >= NEWS_MAX
     }
 
     /// Whether a shard has a later owner, or an owner that answers and has more than `here`.

@@ -1,17 +1,13 @@
 //! Ways to the nodes of the other clusters.
 
 use hyper_util::rt::TokioIo;
+use mesh::{Bearer, MESSAGE_BYTES_MAX};
 use proto::peer::partner_service_client::PartnerServiceClient;
 use quic::Connector;
 use tonic::{
     codegen::http::Uri,
     transport::{Channel, Endpoint},
 };
-
-use super::token::Bearer;
-
-/// Maximum size of a message between clusters: several entries, of which one may be large.
-pub(crate) const MESSAGE_BYTES_MAX: usize = 64 << 20;
 
 pub(crate) type Client = PartnerServiceClient<Channel>;
 

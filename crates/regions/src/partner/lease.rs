@@ -1,13 +1,14 @@
 //! The consent of the witness that this node holds, and how a paused machine loses it.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use consensus::Permission;
-use geo::{Lease, Terms};
+use geo::{Lease, Standbys, Terms};
 use ids::Epoch;
+use mesh::{Bearer, Nodes};
 use parking_lot::Mutex;
-use proto::peer::{ClockReading, witness_service_client::WitnessServiceClient};
-use tonic::transport::{Channel, Endpoint};
+use proto::peer::ClockReading;
+use tonic::transport::Endpoint;
 
 use super::Partner;
 
@@ -16,20 +17,31 @@ pub(crate) const TERMS: Terms = Terms { length: Duration::from_secs(8), margin: 
 
 /// What this node knows of the consent of the witness.
 pub(crate) struct Consent {
-    pub(crate) witness: Vec<WitnessServiceClient<Channel>>,
+    pub(crate) witness: Mutex<Arc<Nodes>>,
     /// Name of these clusters at the witness.
     pub(crate) name: String,
     /// The consent, and the epoch in which this cluster is the owner according to the witness.
     pub(crate) lease: Mutex<(Epoch, Lease)>,
     /// The epoch that this node may begin while it has the consent, as leader of the first shard in a term.
     pub(crate) taken: Mutex<Option<(u64, Epoch)>>,
+    pub(crate) alone: Mutex<Alone>,
+}
+
+/// Whether this cluster goes on without its standbys.
+#[derive(Default)]
+pub(crate) struct Alone {
+    /// What this node tells the witness with its next claim.
+    pub(crate) standbys: Standbys,
+    /// What the witness has last answered.
+    pub(crate) is_recorded: bool,
+    pub(crate) quiet: Option<u64>,
 }
 
 impl Consent {
-    pub(crate) fn new((witness, name): (Vec<Endpoint>, String)) -> Self {
-        let connect = |node: Endpoint| WitnessServiceClient::new(node.connect_lazy());
-        let lease = Mutex::new((Epoch(0), Lease::new(TERMS)));
-        Self { witness: witness.into_iter().map(connect).collect(), name, lease, taken: Mutex::default() }
+    pub(crate) fn new((witness, name): (Vec<Endpoint>, String), token: Option<Bearer>) -> Self {
+        let (witness, lease) =
+            (Mutex::new(Arc::new(Nodes::new(&witness, token))), Mutex::new((Epoch(0), Lease::new(TERMS))));
+        Self { witness, name, lease, taken: Mutex::default(), alone: Mutex::default() }
     }
 }
 

@@ -2,6 +2,7 @@
 
 mod clocks;
 mod lease;
+mod nodes;
 
 use std::{cmp::Ordering, collections::HashMap, sync::Arc, time::Duration};
 
@@ -9,16 +10,17 @@ use consensus::{Clock, Group, Node, Permission};
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use ids::ShardId;
 use machine::ledger::CallCursor;
+use mesh::{Bearer, authorized};
 use parking_lot::Mutex;
 use proto::peer::{DescribeRequest, DescribeResponse, describe_response};
 use tokio::sync::watch;
 use tonic::{Request, Status};
 
 use self::clocks::Clocks;
-pub(crate) use self::lease::{Consent, TERMS};
+pub(crate) use self::lease::{Alone, Consent, TERMS};
 use crate::link::{
-    Ancestry, Bearer, Client, DESCRIBE_TIMEOUT, Known, NEWS_MAX, RejoinPolicy, Route, Routes, is_silence,
-    millis, summarize, to_cluster, within,
+    Ancestry, Client, DESCRIBE_TIMEOUT, Known, NEWS_MAX, RejoinPolicy, Routes, is_silence, millis, summarize,
+    to_cluster, within,
 };
 
 /// What to do with a cluster whose history is its own.
@@ -37,10 +39,8 @@ pub struct Lag {
 
 /// A handle to the other clusters.
 pub struct Partner {
-    routes: Vec<Route>,
-    pub(crate) nodes: Vec<Client>,
+    pub(crate) nodes: nodes::Nodes,
     token: Option<Bearer>,
-    witness_token: Option<Bearer>,
     pub(crate) rejoin: RejoinPolicy,
     pub(crate) known: Mutex<Known>,
     /// Whether this node may act as owner.
@@ -52,6 +52,12 @@ pub struct Partner {
     pub(crate) clusters: usize,
     /// Name of the region in which this one runs.
     pub(crate) location: Option<String>,
+    /// Whether the node follows the state of a world at the witness.
+    pub(crate) is_in_world: bool,
+    /// When a cluster without data last asked for an owner to copy, by its location.
+    pub(crate) empty_locations: Mutex<HashMap<String, tokio::time::Instant>>,
+    /// Why this cluster, if it is a restored one, last failed to become the owner.
+    pub(crate) restore_obstacle: Mutex<Option<String>>,
     /// Packets of QUIC connections that others have opened.
     pub(crate) losses: Arc<quic::Losses>,
     /// The last call that an owner has confirmed as salvaged, by shard, owner and epoch.
@@ -59,18 +65,16 @@ pub struct Partner {
 }
 
 impl Partner {
-    /// Connects when there is something to send.
-    pub fn new(routes: Routes, losses: Arc<quic::Losses>, clock: Arc<dyn Clock>) -> Self {
+    /// Connects when there is something to send. A node that `is_in_world` acts only with the state of that.
+    pub fn new(routes: Routes, losses: Arc<quic::Losses>, clock: Arc<dyn Clock>, is_in_world: bool) -> Self {
         let Routes { nodes: routes, witness, token, witness_token, rejoin, clusters, location } = routes;
-        let nodes: Vec<Client> = routes.iter().map(Route::client).collect();
-        let consent = witness.map(Consent::new);
+        let nodes = nodes::Nodes::new(routes);
+        let consent = witness.map(|witness| Consent::new(witness, witness_token));
         let (acts, known) = (watch::Sender::new(Permission::NONE), Mutex::new(Known::new(nodes.len())));
         let clocks = Clocks::new(clock);
         Self {
-            routes,
             nodes,
             token,
-            witness_token,
             rejoin,
             known,
             acts,
@@ -78,8 +82,11 @@ impl Partner {
             clocks,
             clusters,
             location,
+            is_in_world,
             losses,
             salvaged: Mutex::default(),
+            empty_locations: Mutex::default(),
+            restore_obstacle: Mutex::default(),
         }
     }
 
@@ -89,26 +96,25 @@ impl Partner {
         self.acts.subscribe()
     }
 
-    /// Whether sessions can survive the loss of any cluster: whoever takes over gets what only one of the others has.
+    /// Tells the shards of a node that has just started whether a witness decides on takeovers.
+    pub fn protect(&self, node: &Node) {
+        if self.consent.is_some() {
+            node.groups().values().for_each(|group| group.protect(self.clusters - 1));
+        }
+    }
+
+    /// Whether there are a witness and two standbys, of which whoever takes over gets what only the other has.
     pub fn has_geo(&self) -> bool {
         self.clusters > 2 && self.consent.is_some()
     }
 
     /// A client of a node, for the entries of a shard.
     pub(crate) fn follow_client(&self, number: usize) -> Client {
-        match &self.routes[number] {
-            // With connections of their own, shards do not wait for each other's lost packets.
-            route if route.quic.is_some() => route.client(),
-            _ => self.nodes[number].clone(),
-        }
+        self.nodes.get_for_shard(number)
     }
 
     pub(crate) fn request<T>(&self, message: T) -> Request<T> {
         authorized(message, self.token.as_ref())
-    }
-
-    pub(crate) fn witness_request<T>(&self, message: T) -> Request<T> {
-        authorized(message, self.witness_token.as_ref())
     }
 
     /// Calls nodes in turn, the responsive ones first, until one answers. If none does, the error has all reasons.
@@ -121,7 +127,7 @@ impl Partner {
         let nodes = self.known.lock().responsive_first(nodes);
         let mut failures = Vec::new();
         for node in nodes {
-            match within(timeout, call(self.nodes[node].clone())).await {
+            match within(timeout, call(self.nodes.get(node))).await {
                 Err(status) if is_silence(&status) => {
                     self.known.lock().update(node, Err(status.clone()));
                     failures.push(status);
@@ -141,9 +147,8 @@ impl Partner {
         heard: impl Fn(&DescribeResponse),
     ) {
         let sent = self.clocks.now();
-        let answers = self.nodes.iter().enumerate().map(|(number, node)| {
+        let answers = self.nodes_to_describe().into_iter().map(|(number, mut node)| {
             let request = self.request(message.clone());
-            let mut node = node.clone();
             async move { (number, within(DESCRIBE_TIMEOUT, node.describe(request)).await) }
         });
         let mut answers: FuturesUnordered<_> = answers.collect();
@@ -227,12 +232,4 @@ impl Partner {
         let bytes = owner.mean_entry_bytes.map(|mean| mean.saturating_mul(entries));
         Some(Lag { entries, bytes, ms: owner.now.saturating_sub(here.now.0) / 1_000 + unheard_ms })
     }
-}
-
-fn authorized<T>(message: T, token: Option<&Bearer>) -> Request<T> {
-    let mut request = Request::new(message);
-    if let Some(token) = token {
-        request.metadata_mut().insert("authorization", token.current());
-    }
-    request
 }

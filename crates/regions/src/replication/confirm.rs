@@ -1,4 +1,4 @@
-//! Learns what the standbys have of a shard, while somebody waits for that.
+//! Learns what the standbys have of a shard, while this cluster owns it.
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
@@ -7,7 +7,6 @@ use consensus::Group;
 use futures_util::future::join_all;
 use ids::Timestamp;
 use proto::peer::ProgressRequest;
-use tokio::sync::watch;
 use tonic::Status;
 
 use crate::{
@@ -15,30 +14,18 @@ use crate::{
     partner::Partner,
 };
 
-/// How long the standbys go on to tell after the last call has waited for them.
-const IDLE_MAX: Duration = Duration::from_secs(60);
 /// Without a message for this long, the connection counts as broken.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// Runs until the shard stops.
 pub(crate) async fn run(partner: Arc<Partner>, group: Group) {
-    let Some(mut waiting) = group.waiting_for_copies() else { return };
-    while waiting.wait_for(|waiting| *waiting > 0).await.is_ok() {
-        // All nodes: one that lags behind, or is cut off, knows less than another.
-        let nodes = (0..partner.nodes.len()).map(|number| listen(&partner, number, &group));
+    // All nodes: one that lags behind, or is cut off, knows less than another.
+    loop {
+        let count = partner.nodes.len();
         tokio::select! {
-            _ = join_all(nodes) => {}
-            () = idle(&mut waiting) => {}
-        }
-    }
-}
-
-/// Returns once nobody has waited for long.
-async fn idle(waiting: &mut watch::Receiver<usize>) {
-    while waiting.wait_for(|waiting| *waiting == 0).await.is_ok() {
-        if tokio::time::timeout(IDLE_MAX, waiting.wait_for(|waiting| *waiting > 0)).await.is_err() {
-            return;
+            _ = join_all((0..count).map(|number| listen(&partner, number, &group))) => {}
+            () = partner.nodes.until_more_than(count) => {}
         }
     }
 }
@@ -47,7 +34,7 @@ async fn listen(partner: &Partner, number: usize, group: &Group) -> Infallible {
     loop {
         // Its cluster is known once it has described itself.
         let cluster = partner.known.lock().cluster_of(number);
-        if let Some(cluster) = cluster {
+        if let Some(cluster) = cluster.filter(|_| group.is_owned()) {
             let Err(status) = record(partner, (cluster, number), group).await;
             tracing::debug!(shard = %group.shard(), reason = status.message(), "lost a standby; retrying");
         }
@@ -60,13 +47,16 @@ async fn record(
     (cluster, number): (u128, usize),
     group: &Group,
 ) -> Result<Infallible, Status> {
-    let mut node = partner.nodes[number].clone();
+    let mut node = partner.nodes.get(number);
     let request = partner.request(ProgressRequest { shard: group.shard().0.into() });
     let silent = |_| Status::deadline_exceeded("it does not answer");
     let mut progress = within(SILENCE_MAX, node.progress(request)).await?;
     loop {
         let message = tokio::time::timeout(SILENCE_MAX, progress.message()).await.map_err(silent)??;
         let copy = message.ok_or_else(|| Status::unavailable("the stream has ended"))?;
+        if !group.is_owned() {
+            return Err(Status::aborted("this cluster is a standby now"));
+        }
         if !partner.check_clock(number, copy.clock, None) {
             return Err(Status::unavailable("the lease is older than the first comparison of the clocks"));
         }

@@ -141,8 +141,11 @@ impl Owner<'_> {
     /// Asks all nodes at once. Unlike [`Partner::describe`], this records nothing: after a long copy, the age of the
     /// answers would look like the silence of a lost owner.
     async fn find(&self) -> Result<Vec<usize>, Status> {
+        // A restored cluster waits to learn that no standby has more than its backup.
+        let empty_location = self.partner.location.clone().unwrap_or_default();
+        let message = DescribeRequest { empty_location, ..DescribeRequest::default() };
         let answers = self.partner.nodes.iter().map(|node| {
-            let (mut node, request) = (node.clone(), self.partner.request(DescribeRequest::default()));
+            let (mut node, request) = (node.clone(), self.partner.request(message.clone()));
             async move { within(DESCRIBE_TIMEOUT, node.describe(request)).await }
         });
         let answers = join_all(answers).await.into_iter();

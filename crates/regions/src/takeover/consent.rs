@@ -3,20 +3,24 @@
 //! A node of the owner acts only while the witness consents. Once it has not for long enough, another cluster takes
 //! over. The rules are those of [`geo::Witness`].
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use consensus::{Group, Leadership, Node, Permission, ProposeError};
-use futures_util::{StreamExt as _, future::join_all, stream::FuturesUnordered};
-use geo::Claim;
+use futures_util::future::join_all;
+use geo::{Claim, Standbys};
 use ids::Epoch;
 use machine::MoveCause;
-use proto::peer::{ConsentRequest, DescribeRequest, DescribeResponse, consent_request};
+use mesh::Patience;
+use proto::peer::{
+    ConsentRequest, ConsentResponse, DescribeRequest, DescribeResponse, Empty, consent_request,
+    witness_service_client::WitnessServiceClient,
+};
 use tokio::{sync::watch, time::Instant};
 use tonic::Status;
 
-use super::steadiness::defers;
+use super::{restored::is_restored, steadiness::defers};
 use crate::{
-    link::{DESCRIBE_TIMEOUT, is_silence, lineage, within},
+    link::{from_cluster, lineage, millis},
     moves::succession,
     partner::{Consent, Partner},
     shards::{begin_all, epoch},
@@ -30,61 +34,77 @@ const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(5);
 const TAKE_OVER_TIMEOUT: Duration = Duration::from_secs(4);
 /// A standby that is further behind does not take over by itself.
 const BEHIND_MAX: u64 = 10_000;
+/// A claim takes a round trip to the leader of the witness, and one from there to its quorum.
+const WITNESS_PATIENCE: Patience =
+    Patience { next_after: Duration::from_millis(400), timeout: Duration::from_secs(2) };
+/// How long a renewal waits until this node has the world's state. Otherwise, the next one counts.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL: Duration = Duration::from_millis(50);
 
-const NAME_TAKEN: &str =
-    "it knows another owner under this name. A new or restored cluster needs a new partner.name";
+const NAME_TAKEN: &str = "it knows another owner under this name. A new cluster needs a new partner.name, or \
+                          `orchestra standby promote --force` if that owner is lost and has no backup";
+const NOT_FINALIZED: &str =
+    "it cannot let this cluster go on without its standbys: run `orchestra cluster finalize` there";
 
 impl Partner {
     /// Makes a claim. Returns the epoch to which the witness consents; `None` if it refuses or does not answer.
-    async fn ask_witness(&self, node: &Node, consent: &Consent, claim: Claim) -> Option<Epoch> {
-        let clock = node.clock();
-        let probe = consent.lease.lock().1.probe(clock.boot());
-        let is_for_others = matches!(claim, Claim::HandOver { .. });
-        let claim = match claim {
-            Claim::Own => consent_request::Claim::Own(proto::peer::Empty {}),
-            Claim::TakeOver { silent } => {
-                consent_request::Claim::TakeOverAfterMs(u64::try_from(silent.as_millis()).unwrap_or(u64::MAX))
+    pub(super) async fn ask_witness(&self, node: &Node, consent: &Consent, claim: Claim) -> Option<Epoch> {
+        self.claim(node, consent, claim).await?.epoch.map(Epoch)
+    }
+
+    async fn claim(&self, node: &Node, consent: &Consent, claim: Claim) -> Option<ConsentResponse> {
+        let probe = consent.lease.lock().1.probe(node.clock().boot());
+        let witness = Arc::clone(&consent.witness.lock());
+        let answer =
+            witness.call(request(node, consent, claim), WITNESS_PATIENCE, |channel, request| async {
+                WitnessServiceClient::new(channel).consent(request).await
+            });
+        let answer = Box::pin(answer).await;
+        let problem = match &answer {
+            // Other refusals are part of a takeover, but this one lasts.
+            Ok(ConsentResponse { epoch: None, .. }) => {
+                (names_no_owner(node) && !is_restored(node)).then_some(NAME_TAKEN)
             }
-            Claim::HandOver { to } => consent_request::Claim::HandOverTo(to.to_be_bytes().to_vec().into()),
+            Ok(answer) => (claim == Claim::Own(Standbys::Lacking) && !answer.alone).then_some(NOT_FINALIZED),
+            Err(status) => Some(status.message()),
         };
-        let message = ConsentRequest {
-            cluster: node.identity().cluster.to_be_bytes().to_vec().into(),
-            epoch: epoch(node).0,
-            of: consent.name.clone(),
-            claim: Some(claim),
+        self.known.lock().set_witness(problem.map(str::to_owned));
+        let answer = answer.ok()?;
+        if let Some(epoch) =
+            answer.epoch.filter(|_| !matches!(claim, Claim::HandOver { .. } | Claim::Restore))
+        {
+            let mut lease = consent.lease.lock();
+            lease.0 = lease.0.max(Epoch(epoch));
+            lease.1.granted(probe);
+        }
+        Some(answer)
+    }
+
+    /// Lets this node use the consent that it has just got for an epoch.
+    async fn permit_with(&self, node: &Node, consent: &Consent, answer: &ConsentResponse, is_alone: bool) {
+        let publish = |is_current: bool| {
+            // Under the lock, so that a lease that was just voided is not published.
+            let (epoch, lease) = &*consent.lease.lock();
+            // Epoch 1 begins when the first standby is created, and nobody else can own it.
+            let (epoch, until, before) = (Some(Epoch(1).max(*epoch)), lease.until(), *self.acts.borrow());
+            let before = if before.epoch == epoch { before } else { Permission::NONE };
+            self.acts.send_replace(Permission {
+                until: if is_current { until } else { before.until },
+                consented_until: until,
+                alone_until: if is_alone { until } else { Duration::ZERO },
+                epoch,
+            });
         };
-        // Only its leader answers.
-        let mut answers: FuturesUnordered<_> = consent
-            .witness
-            .iter()
-            .map(|node| {
-                let (mut node, request) = (node.clone(), self.witness_request(message.clone()));
-                async move { within(DESCRIBE_TIMEOUT, node.consent(request)).await }
-            })
-            .collect();
-        let mut problem: Option<Status> = None;
-        while let Some(answer) = answers.next().await {
-            match answer {
-                Ok(answer) => {
-                    // Other refusals are part of a takeover, but this one lasts.
-                    let is_stranger = answer.epoch.is_none() && names_no_owner(node);
-                    self.known.lock().set_witness(is_stranger.then(|| NAME_TAKEN.to_owned()));
-                    let epoch = answer.epoch.map(Epoch)?;
-                    if !is_for_others {
-                        let mut lease = consent.lease.lock();
-                        lease.0 = lease.0.max(epoch);
-                        lease.1.granted(probe);
-                    }
-                    return Some(epoch);
-                }
-                // A refusal says more than silence.
-                Err(status) if problem.as_ref().is_none_or(is_silence) => problem = Some(status),
-                Err(_) => {}
+        let is_caught_up = |first: &Group| machine::world::is_caught_up(&first.latest(), answer.revision);
+        let is_current = || !self.is_in_world || node.groups().values().next().is_some_and(is_caught_up);
+        if !is_current() {
+            publish(false);
+            let until = Instant::now() + CATCH_UP_TIMEOUT;
+            while !is_current() && Instant::now() < until {
+                tokio::time::sleep(POLL).await;
             }
         }
-        self.known.lock().set_witness(problem.map(|status| status.message().to_owned()));
-        None
+        publish(is_current());
     }
 
     /// Asks for consent if this cluster owns the shards. Returns whether it has it.
@@ -93,17 +113,22 @@ impl Partner {
         if !node.groups().values().all(Group::is_owned) || !node.has_quorum() {
             return false;
         }
-        let epoch = epoch(node);
-        let consents = self.ask_witness(node, consent, Claim::Own).await == Some(epoch);
+        let (epoch, standbys) = (epoch(node), consent.alone.lock().standbys);
+        let answer = self.claim(node, consent, Claim::Own(standbys)).await;
+        let Some(answer) = answer.filter(|answer| answer.epoch == Some(epoch.0)) else { return false };
         {
-            // Under the lock, so that a lease that was just voided is not published.
-            let (of, lease) = &*consent.lease.lock();
-            // Epoch 1 begins when the first standby is created, and nobody else can own it.
-            self.acts.send_replace(Permission { until: lease.until(), epoch: Some(Epoch(1).max(*of)) });
+            let mut alone = consent.alone.lock();
+            match (alone.is_recorded, answer.alone) {
+                (false, true) => tracing::warn!("going on without a standby; none can take over by itself"),
+                (true, false) => tracing::info!("a standby has caught up, and can take over again"),
+                _ => {}
+            }
+            (alone.is_recorded, alone.quiet) = (answer.alone, answer.quiet);
         }
+        self.permit_with(node, consent, &answer, answer.alone && standbys == Standbys::Lacking).await;
         let is_behind =
             |group: &&Group| group.leads() && (Epoch(1)..epoch).contains(&group.standing().lineage.epoch);
-        for group in node.groups().values().filter(is_behind).filter(|_| consents) {
+        for group in node.groups().values().filter(is_behind) {
             // The change of the owner was interrupted.
             if let Err(error) = group
                 .begin_epoch_here(node.identity().cluster, epoch, &succession(Some(self), MoveCause::Unknown))
@@ -112,7 +137,7 @@ impl Partner {
                 tracing::warn!(shard = %group.shard(), %error, "cannot take over the shard; retrying");
             }
         }
-        consents
+        true
     }
 
     /// Waits until the first standby may be created: from then on, this cluster needs consent.
@@ -162,7 +187,7 @@ impl Partner {
             epoch
         } else {
             let Some(silent) = self.silence(node, &groups) else { return };
-            if self.clusters > 2 && !first.is_owned() && self.leaves_takeover(first.standing().owner) {
+            if self.clusters > 2 && !first.is_owned() && self.leaves_takeover(node, first.standing().owner) {
                 return;
             }
             let Some(epoch) = self.ask_witness(node, consent, Claim::TakeOver { silent }).await else {
@@ -199,9 +224,10 @@ impl Partner {
     }
 
     /// Whether the other standby gets the first chance to take over from `owner`.
-    fn leaves_takeover(&self, owner: u128) -> bool {
-        let known = self.known.lock();
-        defers(known.steady(), known.steady_standby(owner), known.unheard_for(owner))
+    fn leaves_takeover(&self, node: &Node, owner: u128) -> bool {
+        let (is_drained, known) = (self.is_drained(node), self.known.lock());
+        let steady = if is_drained { Duration::ZERO } else { known.steady() };
+        defers(steady, known.steady_standby(owner), known.unheard_for(owner))
     }
 
     async fn take(&self, groups: &[&Group], cluster: u128, epoch: Epoch) {
@@ -223,13 +249,14 @@ impl Partner {
         if owner == node.identity().cluster {
             return Some(Duration::ZERO);
         }
-        if !known.needs_consent(owner) {
+        if known.acts_without_consent(owner) {
             return None;
         }
         let went_on_alone =
             |group: &&Group| known.shard_of(owner, group.shard()).is_some_and(|(there, _)| there.degraded);
-        // Otherwise, another standby has what is missing.
-        if self.clusters > 2 && !groups.iter().any(went_on_alone) {
+        // Otherwise, a standby has what the owner has acknowledged, or the witness knows that none has.
+        let has_waited = self.clusters > 2 || groups.iter().all(|group| group.is_protected());
+        if has_waited && !groups.iter().any(went_on_alone) {
             return Some(Duration::ZERO);
         }
         let age = |group: &&Group| {
@@ -260,6 +287,29 @@ impl Partner {
             found = found => found,
             () = self.describe(node, request, heard) => *sender.borrow(),
         }
+    }
+}
+
+fn request(node: &Node, consent: &Consent, claim: Claim) -> ConsentRequest {
+    let standbys = match claim {
+        Claim::Own(Standbys::Lacking) => Some(consent_request::Standbys::Lacking(Empty {})),
+        Claim::Own(Standbys::CaughtUp { quiet }) => Some(consent_request::Standbys::CaughtUp(quiet)),
+        _ => None,
+    };
+    let claim = match claim {
+        Claim::Own(_) => consent_request::Claim::Own(Empty {}),
+        Claim::TakeOver { silent } => consent_request::Claim::TakeOverAfterMs(millis(silent)),
+        Claim::Restore => consent_request::Claim::Restore(Empty {}),
+        Claim::HandOver { to } => consent_request::Claim::HandOverTo(from_cluster(to)),
+    };
+    ConsentRequest {
+        cluster: from_cluster(node.identity().cluster),
+        epoch: epoch(node).0,
+        of: consent.name.clone(),
+        claim: Some(claim),
+        id: rand::random(),
+        region: node.identity().region.0.into(),
+        standbys,
     }
 }
 

@@ -141,7 +141,7 @@ impl Regions {
             match partner.parting_to_save(group).await? {
                 Parting::Never | Parting::Idle => {}
                 Parting::At(since) => parted.push((group, Some(since))),
-                Parting::Unknown(_) => parted.push((group, None)),
+                Parting::Unknown { .. } => parted.push((group, None)),
             }
         }
         match try_join_all(parted.iter().map(|(group, since)| partner.salvage(group, *since))).await {

@@ -12,6 +12,7 @@ use machine::Lineage;
 use proto::peer::FollowRequest;
 use tonic::{Code, Status};
 
+use super::promote::FORCED_EPOCHS;
 use crate::{
     handle::Regions,
     link::{from_cluster, last_entry, to_cluster},
@@ -39,9 +40,16 @@ pub(super) enum Parting {
     Idle,
     /// The time of the first change that the owner lacks.
     At(Timestamp),
-    /// Nobody can tell any more, for this reason.
-    Unknown(&'static str),
+    /// The logs no longer prove where.
+    Unknown {
+        reason: &'static str,
+        /// The time of the first change that the owner lacks, by all that is known. 0 if that is nothing.
+        likely: Option<Timestamp>,
+    },
 }
+
+/// What [`Parting::Unknown`] says if any change may be missing.
+const EVER: Option<Timestamp> = Some(Timestamp(0));
 
 impl Regions {
     /// For each shard with changes that its new owner never received, the time since when there are any.
@@ -95,23 +103,33 @@ impl Partner {
 
     /// The time of the first change that the owner of a shard lacks, if there is one.
     async fn parted_since(&self, group: &Group) -> Result<Option<(ShardId, Timestamp)>, Status> {
-        match self.parting(group).await? {
+        match self.parting_to_save(group).await? {
             Parting::Never | Parting::Idle => Ok(None),
             Parting::At(since) => Ok(Some((group.shard(), since))),
-            Parting::Unknown(reason) => Err(Status::unavailable(reason)),
+            Parting::Unknown { likely, .. } => Ok(likely.map(|since| (group.shard(), since))),
         }
     }
 
+    /// Since when a shard may have changes that the owner lacks.
+    pub(super) async fn parting_to_save(&self, group: &Group) -> Result<Parting, Status> {
+        let here = group.standing().lineage;
+        let there = self.known.lock().of_owner(group.shard()).map(|there| (there.epoch, there.begin));
+        // Then it is only too far behind: all its entries have come from this owner.
+        if there == Some((here.epoch.0, here.begin.0)) && self.has(last_entry(group)).await? == Has::Purged {
+            return Ok(Parting::Never);
+        }
+        self.parting(group).await
+    }
+
     /// Searches the logs of both clusters for the last entry that they share.
-    pub(super) async fn parting(&self, group: &Group) -> Result<Parting, Status> {
+    async fn parting(&self, group: &Group) -> Result<Parting, Status> {
         if self.has(last_entry(group)).await? == Has::Yes {
             return Ok(Parting::Never);
         }
         let mut past = group.backwards().map_err(|error| Status::unavailable(error.to_string()))?;
-        let mut parting = Parting::Idle;
-        let first_change = |lacking: &[Past]| {
-            lacking.iter().rfind(|entry| entry.has_changes).map(|entry| Parting::At(entry.now))
-        };
+        let mut since = None;
+        let first_change =
+            |lacking: &[Past]| lacking.iter().rfind(|entry| entry.has_changes).map(|entry| entry.now);
         loop {
             let (entries, rest) = tokio::task::spawn_blocking(move || (past.older(), past))
                 .await
@@ -119,10 +137,13 @@ impl Partner {
             past = rest;
             let entries: Vec<Past> = entries.map_err(|error| Status::unavailable(error.to_string()))?;
             let Some(oldest) = entries.last() else {
-                return Ok(Parting::Unknown("the log does not reach back to what both have"));
+                return Ok(Parting::Unknown {
+                    reason: "the log does not reach back to what both have",
+                    likely: EVER,
+                });
             };
             if self.has_place(group, &oldest.before).await? == Has::No {
-                parting = first_change(&entries).unwrap_or(parting);
+                since = first_change(&entries).or(since);
                 continue;
             }
             // The newest entry that follows something that both have.
@@ -134,10 +155,24 @@ impl Partner {
                     Has::Yes | Has::Purged => common = middle,
                 }
             }
-            if self.has_place(group, &entries[common].before).await? == Has::Purged {
-                return Ok(Parting::Unknown("the owner's log does not reach back to what both have"));
+            let place = entries[common].before;
+            if self.has_place(group, &place).await? != Has::Purged {
+                return Ok(first_change(&entries[..=common]).or(since).map_or(Parting::Idle, Parting::At));
             }
-            return Ok(first_change(&entries[..=common]).unwrap_or(parting));
+            let there = self.known.lock().of_owner(group.shard()).map(|there| (there.epoch, there.begin));
+            // An owner that began the very next epoch was a standby until then, so it has all entries before that.
+            let is_next = |epoch: u64| [1, FORCED_EPOCHS].contains(&epoch.saturating_sub(place.epoch.0));
+            let likely = match there.filter(|(epoch, _)| is_next(*epoch)) {
+                Some((_, begin)) => {
+                    let lacking = entries.partition_point(|entry| entry.before.position.0 + 1 >= begin);
+                    first_change(&entries[..lacking]).or(since)
+                }
+                None => EVER,
+            };
+            return Ok(Parting::Unknown {
+                reason: "the owner's log does not reach back to what both have",
+                likely,
+            });
         }
     }
 

@@ -12,6 +12,7 @@ use machine::MoveCause;
 use proto::peer::{DescribeRequest, HandOverRequest};
 use tokio::time::Instant;
 
+use super::restored::is_restored;
 use crate::{
     handle::Regions,
     link::{Client, WAITING_INTERVAL, is_silence, last_entry, millis},
@@ -30,7 +31,7 @@ const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(30);
 const LOSSLESS_TIMEOUT: Duration = Duration::from_secs(25);
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 /// By how much the number of a forced epoch is higher than that of the last one.
-const FORCED_EPOCHS: u64 = 1 << 20;
+pub(super) const FORCED_EPOCHS: u64 = 1 << 20;
 const POLL: Duration = Duration::from_millis(20);
 
 impl Regions {
@@ -45,21 +46,28 @@ impl Regions {
                 "this node is still joining its cluster: ask another one",
             ));
         }
+        if let Some(partner) = self.partner.as_deref().filter(|_| force && is_restored(&self.node))
+            && let Some(consent) = &partner.consent
+            && !self.node.groups().values().all(Group::may_act)
+        {
+            return Box::pin(partner.force_restored(&self.node, consent)).await;
+        }
         if force && self.partner.as_ref().is_some_and(|partner| partner.has_geo()) {
             // Only the third cluster may have what was acknowledged last. A takeover through the witness gets that
             // first, and takes no longer: either way the old owner's lease has to expire.
             let (before, until) = (self.latest_epoch(), Instant::now() + LOSSLESS_TIMEOUT);
             while Instant::now() < until {
-                if let Ok(Ok(promoted)) = tokio::time::timeout(ATTEMPT_TIMEOUT, self.take(false, drain)).await
+                if let Ok(Ok(promoted)) =
+                    tokio::time::timeout(ATTEMPT_TIMEOUT, self.take(false, drain, false)).await
                 {
                     return Ok(promoted);
                 }
                 tokio::time::sleep(WAITING_INTERVAL).await;
             }
             // The operator gave up on the old owner, not on one that has taken over meanwhile.
-            return self.take(self.latest_epoch() <= before, drain).await;
+            return self.take(self.latest_epoch() <= before, drain, false).await;
         }
-        self.take(force, drain).await
+        self.take(force, drain, false).await
     }
 
     /// The latest epoch that has begun in any cluster, as far as this node knows.
@@ -70,7 +78,12 @@ impl Regions {
     }
 
     /// One attempt. With `force`, does not ask the owner. That may wait for `drain` for its calls in flight.
-    async fn take(&self, force: bool, drain: Duration) -> Result<Promoted, ApiError> {
+    pub(super) async fn take(
+        &self,
+        force: bool,
+        drain: Duration,
+        automatic: bool,
+    ) -> Result<Promoted, ApiError> {
         let node = &self.node;
         let all: Vec<&Group> = node.groups().values().collect();
         if all.iter().all(|group| group.is_owned() && group.may_act()) {
@@ -102,7 +115,7 @@ impl Regions {
             let to = node.identity().cluster.to_be_bytes().to_vec().into();
             let shards = groups.iter().map(|group| last_entry(group)).collect();
             let location = partner.location.clone().unwrap_or_default();
-            let request = HandOverRequest { to, shards, location, drain_ms: millis(drain) };
+            let request = HandOverRequest { to, shards, location, drain_ms: millis(drain), automatic };
             let hand_over = |mut node: Client| {
                 let request = partner.request(request.clone());
                 async move { node.hand_over(request).await }

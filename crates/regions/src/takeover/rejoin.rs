@@ -149,7 +149,8 @@ impl Regions {
         let orphaned = |(group, parting): (&&Group, Parting)| match parting {
             Parting::Never | Parting::Idle => None,
             Parting::At(since) => Some((group.shard(), since)),
-            Parting::Unknown(reason) => {
+            // This is the last chance to save them, so nothing is left to likelihood.
+            Parting::Unknown { reason, .. } => {
                 tracing::warn!(shard = %group.shard(), reason, "cannot tell the orphans from the rest: saving all");
                 Some((group.shard(), Timestamp(0)))
             }
@@ -175,17 +176,6 @@ impl Partner {
             }
         }
         failure.map_or(Ok(is_purged), Err)
-    }
-
-    /// Since when a shard may have changes that the owner lacks.
-    pub(super) async fn parting_to_save(&self, group: &Group) -> Result<Parting, Status> {
-        let here = group.standing().lineage;
-        let there = self.known.lock().of_owner(group.shard()).map(|there| (there.epoch, there.begin));
-        // Then it is only too far behind: all its entries have come from this owner.
-        if there == Some((here.epoch.0, here.begin.0)) && self.has(last_entry(group)).await? == Has::Purged {
-            return Ok(Parting::Never);
-        }
-        self.parting(group).await
     }
 }
 

@@ -1,6 +1,7 @@
 //! Lists what all regions have, and names those that do not answer.
 
 mod calls;
+mod limits;
 mod named;
 mod pages;
 mod totals;
@@ -71,11 +72,12 @@ fn merge_lists(operation: Operation, lists: Vec<(&str, Value)>, target: &str) ->
     match operation {
         Operation::ListSchedules => named::merge_json(lists, "schedules", pages::limit(target)),
         Operation::ListMemory => named::merge_json(lists, "namespaces", pages::limit(target)),
+        Operation::ListConversations => named::merge_json(lists, "conversations", pages::limit(target)),
         Operation::ListWorkers => totals::concatenate(lists, "workers"),
         Operation::ListAlerts => totals::concatenate(lists, "alerts"),
-        Operation::ListBudgets => totals::concatenate(lists, "budgets"),
-        Operation::GetTenant | Operation::ListTenants => totals::concatenate(lists, "tenants"),
-        Operation::ListTokens => totals::concatenate(lists, "tokens"),
+        Operation::ListBudgets => limits::budgets(lists),
+        Operation::GetTenant | Operation::ListTenants => limits::tenants(lists),
+        Operation::ListTokens => totals::tokens(lists),
         Operation::ListQueues => totals::queues(lists),
         _ => pages::merge_pages(lists.into_iter().map(|(_, page)| page).collect(), target),
     }

@@ -1,9 +1,11 @@
-//! Merges the lists that have no pages: workers, alerts, budgets, tenants and queues.
+//! Merges the lists that have no pages: workers, alerts and queues.
 
 use std::collections::BTreeMap;
 
 use api::queues::{Queue, QueueList};
 use serde_json::{Value, json};
+
+use super::limits;
 
 /// The items in a field of a region's list, each with the name of the region.
 pub(super) fn items(region: &str, list: &mut Value, field: &str) -> Option<Vec<Value>> {
@@ -20,15 +22,39 @@ pub(super) fn concatenate(lists: Vec<(&str, Value)>, field: &str) -> Option<Valu
     Some(json!({field: lists?.concat()}))
 }
 
+/// Lists a token once if all regions have the same, with its last use in any. Otherwise, each region's copy is listed.
+pub(super) fn tokens(lists: Vec<(&str, Value)>) -> Option<Value> {
+    let regions = lists.len();
+    let mut copies: BTreeMap<(String, String, String), Vec<Value>> = BTreeMap::new();
+    for (region, mut list) in lists {
+        for token in items(region, &mut list, "tokens")? {
+            let text = |field: &str| token[field].as_str().unwrap_or_default().to_owned();
+            copies.entry((text("tenant"), text("created_at"), text("id"))).or_default().push(token);
+        }
+    }
+    let mut tokens = Vec::new();
+    for mut copies in copies.into_values() {
+        if copies.len() == regions && copies.iter().all(|copy| copy["revoked_at"] == copies[0]["revoked_at"])
+        {
+            copies.sort_by(|one, other| other["used_on"].as_str().cmp(&one["used_on"].as_str()));
+            copies.truncate(1);
+            copies[0].as_object_mut()?.remove("region");
+        }
+        tokens.append(&mut copies);
+    }
+    Some(json!({"tokens": tokens}))
+}
+
 /// Adds up the queues of the same name. The limit is that of the first region.
 pub(super) fn queues(lists: Vec<(&str, Value)>) -> Option<Value> {
-    let mut totals: BTreeMap<String, Queue> = BTreeMap::new();
+    let mut totals: BTreeMap<String, (Queue, Vec<(u64, u64)>)> = BTreeMap::new();
     for (_, list) in lists {
         for queue in serde_json::from_value::<QueueList>(list).ok()?.queues {
-            let total = totals.entry(queue.queue.clone()).or_default();
+            let (total, running) = totals.entry(queue.queue.clone()).or_default();
             total.queue = queue.queue;
             total.waiting += queue.waiting;
-            total.running += queue.running;
+            running.push((queue.running, queue.running_elsewhere.unwrap_or(0)));
+            total.running = limits::total(running.iter().copied());
             total.workers += queue.workers;
             total.slots += queue.slots;
             total.stranded.extend(queue.stranded);
@@ -37,5 +63,5 @@ pub(super) fn queues(lists: Vec<(&str, Value)>) -> Option<Value> {
             }
         }
     }
-    Some(json!({"queues": totals.into_values().collect::<Vec<_>>()}))
+    Some(json!({"queues": totals.into_values().map(|(total, _)| total).collect::<Vec<_>>()}))
 }

@@ -35,7 +35,7 @@ use self::{
     ledger::Ledger,
     link::{Event, Link},
 };
-use crate::{callers::Caller, catalog, forward::RETRY_TIMEOUT, regions::Region, state::Shared};
+use crate::{callers::Caller, changes, forward::RETRY_TIMEOUT, regions::Region, state::Shared};
 
 /// How often the links are compared with the owners of the regions.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
@@ -58,8 +58,7 @@ impl WorkerService for Workers {
         let (router, (metadata, _, mut incoming)) = (&self.0, request.into_parts());
         let headers = metadata.into_headers();
         let (caller, named) = (router.callers.get(&headers), router.topology.named(&headers)?);
-        // This tells which regions the tenant may use, and gives one that was added the limits of its queues.
-        catalog::bring_up_to_date(router, &caller).await;
+        changes::learn_regions(router, &caller).await;
         let connect = async {
             let Some(FromWorker { message: Some(from_worker::Message::Hello(hello)) }) =
                 incoming.message().await?

@@ -5,7 +5,8 @@ use std::time::Duration;
 use providers::Secret;
 use serde::{Deserialize, Serialize};
 
-/// Scheduled backups. Configure every node alike: the leader of shard 0 makes them.
+/// Scheduled backups. Configure every node alike: the leader of shard 0 makes them. In a world, only the cluster
+/// that owns the sessions does.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
@@ -39,6 +40,12 @@ fn default_mib_per_second() -> u64 {
 }
 
 impl Backup {
+    /// The default settings for a destination.
+    pub(super) fn new(to: String) -> Self {
+        let (keep, mib_per_second) = (default_keep(), default_mib_per_second());
+        Self { to, every_minutes: None, keep, mib_per_second, verify_every: None, signing_key_env: None }
+    }
+
     /// Minutes from the start of one backup to the start of the next: as configured, or the default of the support
     /// tier.
     #[must_use]

@@ -12,6 +12,7 @@ mod cache;
 mod capacity;
 mod certificates;
 mod dashboard;
+mod dial;
 mod draft;
 mod encryption;
 mod evaluation;
@@ -19,8 +20,10 @@ mod http;
 mod identity;
 mod kind;
 mod limits;
+mod live;
 mod log;
 mod memory;
+mod mesh;
 mod metrics;
 mod model;
 mod node;
@@ -51,7 +54,10 @@ use std::{collections::BTreeMap, path::PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-pub use self::tools::{AllowList, McpServer, ToolSecret, Tools};
+pub use self::{
+    mesh::{Mesh, MeshRegion},
+    tools::{AllowList, McpServer, ToolSecret, Tools},
+};
 pub use access_roles::AccessRole;
 pub use archive::Archive;
 pub use audit::{Audit, AuditFile, AuditHttps};
@@ -116,6 +122,9 @@ pub struct Config {
     /// The other cluster of a pair, if there is one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub partner: Option<Partner>,
+    /// The other regions, if there are any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub mesh: Option<Mesh>,
     /// TLS certificates of the node.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tls: Option<Tls>,
@@ -306,6 +315,7 @@ impl Config {
         let partner =
             self.partner.as_ref().map(|partner| partner.check(self.tls.is_some(), self.is_anonymous()));
         partner.unwrap_or(Ok(())).map_err(Error::Invalid)?;
+        self.mesh.as_ref().map_or(Ok(()), |mesh| mesh.check(self.node.region)).map_err(Error::Invalid)?;
         if self.node.standby && self.partner.is_none() {
             return invalid("node.standby (--standby) needs [partner], the cluster to copy".into());
         }

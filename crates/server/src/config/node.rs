@@ -51,7 +51,13 @@ pub struct Node {
     /// The machine in that file on which this node runs, as `regions status` names it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub machine: Option<String>,
-    /// Region number. Applies only to a new data directory. Unless it is 0, a standby copies no cluster of another
+    /// The file with these settings, from which a node of a world takes new addresses while it runs.
+    #[serde(skip)]
+    pub file: Option<PathBuf>,
+    /// Seconds for which a region must have been a steady standby before it takes its own sessions back, unless an
+    /// operator has moved them; 0 for never. Needs `[mesh]`. Default: 300.
+    pub return_seconds: u64,
+    /// Region number of a new cluster. Unless it is 0, the node refuses a data directory or a cluster of another
     /// region. Default: 0.
     pub region: u16,
     /// Number of shards. Applies only to a new data directory. Default: 0, which means 4 on up to 4 cores, else
@@ -111,6 +117,8 @@ impl Default for Node {
             wait: false,
             world: None,
             machine: None,
+            file: None,
+            return_seconds: 300,
             region: 0,
             shards: 0,
             insecure: false,

@@ -1,19 +1,13 @@
 //! `[partner]`: the other clusters that hold the same sessions.
 
-use std::{net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
+use std::{net::SocketAddr, path::PathBuf};
 
-use providers::{Redactor, Secret};
+use providers::Redactor;
 use quic::Connector;
-use regions::{Bearer, RejoinPolicy, Route, Routes};
+use regions::{RejoinPolicy, Route, Routes};
 use serde::{Deserialize, Serialize};
-use tls::Authorities;
-use tonic::{
-    metadata::AsciiMetadataValue,
-    transport::{ClientTlsConfig, Endpoint},
-};
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-const KEEPALIVE: Duration = Duration::from_secs(5);
+use super::dial::{Dialer, endpoint, grpc_endpoint, read_token};
 
 /// One or two other clusters that hold the same sessions. One cluster owns them, the others are its standbys. Configure
 /// each with the nodes of the others.
@@ -24,8 +18,7 @@ pub struct Partner {
     /// gRPC URLs of all nodes of the other clusters, such as `https://us-1.example.com:7101`, or `quic://` and the
     /// address that they `listen` on.
     pub urls: Vec<String>,
-    /// Number of clusters that hold the sessions, with this one: 2 or 3. With three and a witness, sessions of the
-    /// durability `geo` survive the loss of any one. The same for all of them. Default: 2.
+    /// Number of clusters that hold the sessions, with this one: 2 or 3. The same for all of them. Default: 2.
     #[serde(default = "default_clusters")]
     pub clusters: usize,
     /// Name of the region in which this cluster runs, as routers know it. `regions drain` and `regions failover --to`
@@ -56,8 +49,8 @@ pub struct Partner {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ca: Option<PathBuf>,
     /// HTTP or HTTPS URLs of the gRPC API of the witness: a cluster that has no copy of the sessions, with a node in
-    /// each place and at least three. With it, a standby takes over by itself when the owner is lost. Configure the
-    /// same one for all clusters.
+    /// each place and at least three. With it, changes wait for a second cluster, and a standby takes over by
+    /// itself when the owner is lost. Configure the same one for all clusters.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub witness: Vec<String>,
     /// Environment variable with a token of the witness that has `admin = true`, or with `_FILE` appended, a file with
@@ -164,12 +157,8 @@ impl Partner {
         if !(1..=1 << 20).contains(&self.log_kept_mib) {
             return Err(format!("partner.log_kept_mib: expected 1 to 1048576, found {}", self.log_kept_mib));
         }
-        if self.witness.iter().any(|url| url.starts_with("quic://")) {
-            return Err("partner.witness: expected an http:// or https:// URL".into());
-        }
-        let witness = self.witness.iter().map(|url| ("witness", url));
-        let urls = self.urls.iter().map(|url| ("urls", url));
-        urls.chain(witness).try_for_each(|(name, url)| endpoint(name, url).map(drop))
+        self.urls.iter().try_for_each(|url| endpoint("partner.urls", url).map(drop))?;
+        self.witness.iter().try_for_each(|url| grpc_endpoint("partner.witness", url).map(drop))
     }
 
     /// The files of the certificate for QUIC alone, if there is one.
@@ -179,35 +168,21 @@ impl Partner {
 
     /// How to connect to the nodes and the witness.
     pub(crate) fn connect(&self, redactor: &Redactor) -> Result<Routes, String> {
-        let failed = |error: &dyn std::fmt::Display| format!("partner.ca: {error}");
-        let authorities =
-            self.ca.as_deref().map(Authorities::load).transpose().map_err(|error| failed(&error))?;
+        let dialer = Dialer::new("partner", self.ca.as_deref())?;
         let quic = || {
             Connector::new(self.ca.as_deref(), self.congestion.unwrap_or_default().into())
-                .map_err(|error| failed(&error))
+                .map_err(|error| format!("partner.ca: {error}"))
         };
-        let route = |name: &str, url: &String| {
-            let endpoint = endpoint(name, url)?;
-            match endpoint.uri().scheme_str() {
-                Some("https") => {
-                    let tls = ClientTlsConfig::new().timeout(CONNECT_TIMEOUT);
-                    let endpoint = match &authorities {
-                        Some(trusted) => {
-                            endpoint.tls_config_with_verifier(tls, Arc::<Authorities>::clone(trusted))
-                        }
-                        None => endpoint.tls_config(tls.with_native_roots()),
-                    };
-                    Ok(Route { endpoint: endpoint.map_err(|error| failed(&error))?, quic: None })
-                }
-                Some("quic") => Ok(Route { endpoint, quic: Some(quic()?) }),
-                _ => Ok(Route { endpoint, quic: None }),
-            }
+        let route = |url: &String| {
+            let endpoint = dialer.secure(endpoint("partner.urls", url)?)?;
+            Ok(Route { endpoint, quic: url.starts_with("quic://").then(quic).transpose()? })
         };
-        let nodes = self.urls.iter().map(|url| route("urls", url)).collect::<Result<_, String>>()?;
-        let witness = self.witness.iter().map(|url| route("witness", url).map(|route| route.endpoint));
+        let nodes = self.urls.iter().map(route).collect::<Result<_, String>>()?;
+        let witness = self.witness.iter().map(|url| dialer.secure(grpc_endpoint("partner.witness", url)?));
         let witness: Vec<_> = witness.collect::<Result<_, String>>()?;
-        let token = read_token("token_env", self.token_env.as_ref(), redactor)?;
-        let witness_token = read_token("witness_token_env", self.witness_token_env.as_ref(), redactor)?;
+        let token = read_token("partner.token_env", self.token_env.as_ref(), redactor)?;
+        let witness_token =
+            read_token("partner.witness_token_env", self.witness_token_env.as_ref(), redactor)?;
         let witness_token = witness_token.or_else(|| token.clone());
         let witness = (!witness.is_empty()).then(|| (witness, self.name.clone()));
         let rejoin = match self.rejoin {
@@ -220,45 +195,9 @@ impl Partner {
     }
 }
 
-/// The header with the token in the variable that a setting names.
-fn read_token(
-    setting: &str,
-    variable: Option<&String>,
-    redactor: &Redactor,
-) -> Result<Option<Bearer>, String> {
-    let token = variable.map(|variable| {
-        let (secret, redactor) = (Secret::from_env(variable), redactor.clone());
-        Bearer::new(move || {
-            let token = secret.read()?;
-            redactor.learn(&token);
-            AsciiMetadataValue::try_from(format!("Bearer {token}")).map_err(|error| error.to_string())
-        })
-    });
-    token.transpose().map_err(|error| format!("partner.{setting}: {error}"))
-}
-
-fn endpoint(name: &str, url: &str) -> Result<Endpoint, String> {
-    let invalid = || format!("partner.{name}: expected a URL such as https://host:7101, found {url:?}");
-    let endpoint = Endpoint::from_shared(url.to_owned()).map_err(|_| invalid())?;
-    // `host:port` is a valid URL too, with the scheme `host`.
-    match endpoint.uri().scheme_str() {
-        Some("http" | "https") => {}
-        Some("quic") if endpoint.uri().port_u16().is_some() => {}
-        _ => return Err(invalid()),
-    }
-    Ok(endpoint
-        .connect_timeout(CONNECT_TIMEOUT)
-        .tcp_nodelay(true)
-        .http2_keep_alive_interval(KEEPALIVE)
-        .keep_alive_timeout(KEEPALIVE)
-        .keep_alive_while_idle(true)
-        .initial_stream_window_size(Some(8 << 20))
-        .initial_connection_window_size(Some(32 << 20)))
-}
-
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use super::{super::dial::CONNECT_TIMEOUT, *};
 
     #[test]
     fn urls_of_the_partner_are_checked() {

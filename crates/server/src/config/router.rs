@@ -25,11 +25,12 @@ pub struct Router {
     pub region: String,
     /// All regions, by name. The same for all routers.
     pub regions: BTreeMap<String, Region>,
-    /// Name of the region that holds schedules, memory and locks. The same for all routers; set it while no lock key is
-    /// held. Without it, lock keys select among `keys`, and the one of them with the lowest number holds the rest.
+    /// Name of the region that holds schedules, and also memory and locks unless the nodes have `[mesh]`. The same for
+    /// all routers; set it while no lock key is held. Without it, lock keys select among `keys`, and the one of them
+    /// with the lowest number holds the rest.
     pub home: Option<String>,
-    /// Names of the regions that idempotency keys select. The same for all routers; a change moves keys. Default: those
-    /// that existed when the first session started.
+    /// Names of the regions that idempotency keys select unless the nodes have `[mesh]`. The same for all routers; a
+    /// change moves keys. Default: those that existed when the first session started.
     pub keys: Option<Vec<String>>,
     /// HTTP URLs of the nodes of the witness, for `regions status` and `regions finalize`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

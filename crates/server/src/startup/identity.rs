@@ -1,12 +1,13 @@
 //! Finds out which cluster a node belongs to, and how it appears to its peers.
 
 use std::{
+    collections::BTreeMap,
     net::{SocketAddr, TcpListener as StdListener},
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
-use consensus::{Member, NodeOptions, Permission};
+use consensus::{Member, NodeOptions, Permission, Presence};
 use gateway::http::bootstrap::{self, Waiting};
 use ids::RegionId;
 use regions::{CopyOptions, Partner};
@@ -18,24 +19,26 @@ use super::{
     access::Access,
     listeners::{incoming, into_tokio},
     rejoin::find_successor,
+    survey::Survey,
 };
 use crate::{Config, error::StartError};
 
 /// Pause between two attempts to find or copy a cluster.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// Pause between two surveys, for each node that is asked.
+const SURVEY_PAUSE: Duration = Duration::from_millis(100);
 /// How often a node logs that it is still waiting.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Determines the identity of a new node: discovered from the cluster it joins, or as the founder of a new one.
 pub(super) async fn identify(
     config: &Config,
-    http: &StdListener,
+    [http, peer]: [&StdListener; 2],
     access: &Access,
     partner: Option<&Partner>,
     rejoin: Option<&Rejoin>,
     on_wait: fn(&str),
 ) -> Result<Identity, StartError> {
-    let tls = access.tls.as_ref();
     let cores = std::thread::available_parallelism().map_or(4, std::num::NonZero::get);
     let shards = match config.node.shards {
         0 if cores <= 4 => 4,
@@ -59,6 +62,26 @@ pub(super) async fn identify(
     if rejoin.is_some() || config.node.standby || !config.node.join.is_empty() {
         on_wait("waiting for a cluster to join, or for `orchestra cluster init`");
     }
+    let found = Box::pin(find_cluster(config, http, access, partner, rejoin, founder));
+    if config.node.world.is_none() {
+        return found.await;
+    }
+    tokio::select! {
+        found = found => found,
+        never = Box::pin(consensus::answer_as_new(peer, access.tls.clone())) => match never {},
+    }
+}
+
+/// The identity of a node with a new data directory; `founder` if it founds a cluster.
+async fn find_cluster(
+    config: &Config,
+    http: &StdListener,
+    access: &Access,
+    partner: Option<&Partner>,
+    rejoin: Option<&Rejoin>,
+    founder: Identity,
+) -> Result<Identity, StartError> {
+    let tls = access.tls.as_ref();
     if let Some(rejoin) = rejoin {
         return come_back(config, http, access, partner, rejoin).await;
     }
@@ -70,8 +93,7 @@ pub(super) async fn identify(
         let found = Box::pin(join_or_copy(
             partner,
             config.node.copy_options(encryption(config)?),
-            &seeds,
-            tls,
+            Some((config, tls)),
             &waiting,
         ));
         let found = serve_until(http, access, &waiting, found).await?;
@@ -100,8 +122,40 @@ pub(super) async fn identify(
         return Err(StartError::NewDirectory(config.node.data_dir.clone()));
     }
     let waiting = Arc::new(Waiting { awaited: seeds.join(", "), may_found: true.into() });
-    let found = serve_until(http, access, &waiting, Box::pin(consensus::discover(&seeds, tls))).await?;
+    let found = Box::pin(async {
+        if config.node.world.is_some() {
+            join_world(config, tls).await
+        } else {
+            consensus::discover(&seeds, tls).await
+        }
+    });
+    let found = serve_until(http, access, &waiting, found).await?;
     Ok(found.transpose().map_err(consensus::Error::from)?.unwrap_or(founder))
+}
+
+/// Who answers at the addresses of the cluster of a new node.
+async fn survey(config: &Config, tls: Option<&Tls>) -> Survey {
+    Survey::take(&config.node.join, &BTreeMap::new(), (peer_address(config), Presence::New), tls).await
+}
+
+/// Waits until a new node of a world may join its cluster.
+async fn join_world(config: &Config, tls: Option<&Tls>) -> Result<Identity, consensus::Unsupported> {
+    let pause = SURVEY_PAUSE * u32::try_from(config.node.join.len()).unwrap_or(1);
+    let mut logged_at: Option<Instant> = None;
+    loop {
+        let began = Instant::now();
+        let sponsors = survey(config, tls).await.sponsors();
+        if let Some(identity) = consensus::discover_once(&sponsors, tls).await? {
+            return Ok(identity);
+        }
+        if logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
+            logged_at = Some(Instant::now());
+            let nodes = config.node.join.join(", ");
+            tracing::info!(nodes, "waiting for a member of the cluster, and for most of its nodes to run");
+        }
+        // On machines that are slow to answer, all new nodes together would make that worse.
+        tokio::time::sleep(pause.max(began.elapsed())).await;
+    }
 }
 
 /// Serves what a node without a cluster can until `found` completes; `None` if it is told to found the cluster.
@@ -124,14 +178,15 @@ async fn serve_until<T>(
     Ok(found.map_err(consensus::Error::from)?)
 }
 
-/// Waits until a seed belongs to a cluster, or else the owner has been copied.
+/// Waits until a seed of the configuration, if one is given, belongs to a cluster, or else the owner has been copied.
 async fn join_or_copy(
     partner: &Partner,
     options: CopyOptions,
-    seeds: &[String],
-    tls: Option<&Tls>,
+    fellows: Option<(&Config, Option<&Tls>)>,
     waiting: &Waiting,
 ) -> Result<Identity, StartError> {
+    let (seeds, tls) = fellows.map_or((&[][..], None), |(config, tls)| (&config.node.join[..], tls));
+    let world = fellows.map(|(config, _)| config).filter(|config| config.node.world.is_some());
     let mut logged_at: Option<Instant> = None;
     loop {
         let (joined, owner) =
@@ -144,9 +199,18 @@ async fn join_or_copy(
             Err(failure) => failure,
             Ok(()) => {
                 waiting.may_found.store(false, Ordering::SeqCst);
-                match regions::copy(partner, &options).await {
-                    Ok(identity) => return Ok(identity),
-                    Err(failure) => failure,
+                let may_copy = match world {
+                    Some(config) => survey(config, tls).await.may_copy(),
+                    None => true,
+                };
+                let silent =
+                    "most hosts of this region are silent, and may still have its cluster: start them";
+                match may_copy {
+                    true => match regions::copy(partner, &options).await {
+                        Ok(identity) => return Ok(identity),
+                        Err(failure) => failure,
+                    },
+                    false => tonic::Status::unavailable(silent).into(),
                 }
             }
         };
@@ -178,6 +242,9 @@ async fn come_back(
                 if let Some((_, identity)) = found {
                     return Ok(identity);
                 }
+                if let Some(identity) = join_majority(config, access.tls.as_ref()).await? {
+                    return Ok(identity);
+                }
                 tokio::time::sleep(RETRY_PAUSE).await;
             }
         }
@@ -186,12 +253,35 @@ async fn come_back(
         let (region, cluster) = (Some(rejoin.region), regions::successor(rejoin.cluster));
         let options = CopyOptions { region, cluster, ..config.node.copy_options(encryption(config)?) };
         // Without seeds: they belong to the cluster that this node has left.
-        let identity = join_or_copy(partner, options, &[], None, &waiting).await?;
+        let identity = join_or_copy(partner, options, None, &waiting).await?;
         SetAside::new(&config.node.data_dir).finish().map_err(consensus::Error::from)?;
         Ok::<_, StartError>(identity)
     });
     let found = serve_until(http, access, &waiting, found).await?;
     found.unwrap_or_else(|| Err(StartError::NewDirectory(config.node.data_dir.clone())))
+}
+
+/// In a world, an identity for the cluster that most nodes of the roster belong to, if there is one.
+async fn join_majority(config: &Config, tls: Option<&Tls>) -> Result<Option<Identity>, StartError> {
+    if config.node.world.is_none() {
+        return Ok(None);
+    }
+    let survey = survey(config, tls).await;
+    let voters: Vec<String> =
+        survey.majority().into_iter().flatten().map(|(address, _)| address.clone()).collect();
+    Ok(consensus::discover_once(&voters, tls).await.map_err(consensus::Error::from)?)
+}
+
+fn advertised(config: &Config, address: SocketAddr) -> String {
+    match config.node.advertise.as_str() {
+        "" => address.to_string(),
+        host => format!("{host}:{}", address.port()),
+    }
+}
+
+/// Where peers reach a node of a world, whose ports are fixed.
+pub(super) fn peer_address(config: &Config) -> String {
+    advertised(config, config.node.peer)
 }
 
 fn encryption(config: &Config) -> Result<consensus::encryption::Options, StartError> {
@@ -204,16 +294,12 @@ pub(super) fn node_options(
     [http, grpc, peer]: [SocketAddr; 3],
     (tls, partner): (Option<Tls>, Option<&Partner>),
 ) -> Result<NodeOptions, StartError> {
-    let advertised = |address: SocketAddr| match config.node.advertise.as_str() {
-        "" => address.to_string(),
-        host => format!("{host}:{}", address.port()),
-    };
-    let peer = advertised(peer);
+    let [http, grpc, peer] = [http, grpc, peer].map(|address| advertised(config, address));
     let name = if config.node.name.is_empty() { peer.clone() } else { config.node.name.clone() };
     Ok(NodeOptions {
         path: config.node.data_dir.clone(),
         identity,
-        member: Member { name, peer, http: advertised(http), grpc: advertised(grpc) },
+        member: Member { name, peer, http, grpc },
         tls,
         join: config.node.join.clone(),
         heartbeat: Duration::from_millis(config.node.heartbeat_ms),

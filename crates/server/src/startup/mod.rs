@@ -3,17 +3,22 @@
 mod access;
 mod audit;
 mod credentials;
+mod healing;
 mod identity;
 mod listeners;
 mod parts;
+mod region;
 mod rejoin;
+mod reload;
 mod requests;
+mod roster;
+mod survey;
 mod upgrade;
 mod upkeep;
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
-use consensus::{Group, Leadership, Node, SystemClock};
+use consensus::{Group, Leadership, Node};
 use edge::{
     accept::{self, Gate},
     listeners::{listen, serve_http},
@@ -21,7 +26,6 @@ use edge::{
 use futures_util::FutureExt as _;
 use gateway::{Gateway, http};
 use providers::{Redactor, simulated};
-use regions::Partner;
 use service::SkippingClock;
 use telemetry::{Logs, Metrics, ModelObserver, NodeObserver, SlaTasks, alerts::Notifier};
 use tls::Tls;
@@ -137,18 +141,17 @@ impl Server {
         let vendor = vendors::start_simulated(&config).await?;
         let notifier = config.alerts.notifier(&redactor).map_err(StartError::Secret)?;
         let alerting = (config.alerts.options(&redactor).map_err(StartError::Secret)?, notifier);
-        let partner = config.partner.as_ref().map(|partner| partner.connect(&redactor)).transpose();
-        let partner = partner.map_err(StartError::Partner)?;
-        let partner = partner.map(|partner| Arc::new(Partner::new(partner, losses, Arc::new(SystemClock))));
+        let (partner, mesh) = parts::other_clusters(&config, &redactor, losses)?;
         let identity = Box::pin(identify(
             &config,
-            &http_listener,
+            [&http_listener, &peer_listener],
             &access,
             partner.as_deref(),
             rejoin.as_ref(),
             on_wait,
         ));
         let Some(identity) = cancel.run_until_cancelled(identity).await.transpose()? else { return Ok(None) };
+        region::check(&config, identity.region)?;
 
         let (metrics, slos) =
             (Arc::new(Metrics::new()), Arc::new(parts::slos(&config, identity.region, http)?));
@@ -163,10 +166,11 @@ impl Server {
         let name = options.member.name.clone();
         let skipping_clock = config.skips_time.then(Arc::<SkippingClock>::default);
         let node = Arc::new(Node::start(options, peer_listener, parts::clock(skipping_clock.clone())).await?);
+        partner.iter().for_each(|partner| partner.protect(&node));
         let sla_tasks = slos.start(&node);
         let audit = audit::open(&config, &node, name, audit_options)?;
         traces.iter().for_each(|traces| traces.start(&node));
-        let services = parts::services(&config, &node, router, tools, redis.as_ref()).await?;
+        let services = parts::services(&config, &node, router, tools, redis.as_ref(), mesh).await?;
         let guard_task = tokio::spawn(Arc::clone(&services.guard).report_suspects(node.groups().clone()));
         let ((stop, stopping), grpc_port) = (watch::channel(false), grpc.port());
         let foundation = Foundation {
@@ -207,11 +211,7 @@ impl Server {
         let slos = Arc::clone(&gateway.slos);
         listeners.extend(gateway.regions.start(move |at, age| slos.record_recovery_point(at, age)));
         let restart = CancellationToken::new();
-        if config.partner.is_some() {
-            let watching =
-                rejoin::watch(Arc::clone(&gateway), config.node.join.clone(), tls, restart.clone());
-            listeners.push(tokio::spawn(watching));
-        }
+        listeners.extend(healing::spawn(&config, &gateway, &services, tls, &restart));
         Ok(Some(Self { gateway, stop, tasks, listeners, sla_tasks, restart, vendor, http, grpc }))
     }
 
@@ -315,8 +315,11 @@ fn spawn_periodic_tasks(
         ));
     }
     tasks.extend(upkeep::spawn(config, gateway));
+    tasks.push(tokio::spawn(gateway.sessions.starts.names.clone().run(stopping())));
     tasks.push(tokio::spawn(Arc::clone(&gateway.schedules).run(stopping())));
     tasks.push(tokio::spawn(Arc::clone(&gateway.quotas).run(stopping())));
+    let excluded = region::excluded_tenants(config, &service::Shards::new(Arc::clone(&gateway.node)));
+    tasks.push(tokio::spawn(gateway.cluster.follower().run(excluded, stopping())));
     tasks.push(tokio::spawn(Arc::clone(&gateway.token_store.rows).record_uses(stopping())));
     let alerts = Arc::clone(&gateway.exporter.alerts);
     tasks.push(tokio::spawn(alerts.run(options, notifier, stopping())));

@@ -21,6 +21,7 @@ use tokio::sync::watch;
 use workers::{Timeouts, Workers};
 
 use super::access::Access;
+use super::region;
 use crate::{Config, config, error::StartError, vendors};
 
 /// The parts that exist before the data directory is opened, because they observe the node or may fail to start.
@@ -61,11 +62,11 @@ pub(super) fn gateway(
         stopping,
     } = foundation;
     let engines = node.groups().iter().map(|(shard, group)| (*shard, Engine::start(group.clone(), services)));
-    let shards = Shards::new(Arc::clone(&node));
+    let shards = Shards::new(Arc::clone(&node)).with_mesh(services.mesh.clone());
     let wait_limit = WaitLimit::new(config.http.waiting_per_tenant);
     let files = Arc::clone(&services.files);
     let capacity = Arc::new(Capacity::new(&config.capacity.options(), files, &config.node.data_dir));
-    let budgets = Arc::new(service::Budgets::new(shards.clone()));
+    let budgets = Arc::new(service::Budgets::new(shards.clone(), Arc::clone(services.workers.shares())));
     let workers = Arc::clone(&services.workers);
     let quotas =
         Arc::new(service::Quotas::new(shards.clone(), Arc::clone(&budgets), workers, config.quotas.limits()));
@@ -73,6 +74,11 @@ pub(super) fn gateway(
     let workflows =
         Arc::new(Workflows::new(shards.clone(), services, config.roles.keys().cloned().collect()));
     let options = sessions::Options {
+        residency: config
+            .tenants
+            .iter()
+            .map(|(name, tenant)| (name.clone(), tenant.regions.clone()))
+            .collect(),
         has_geo: partner.as_ref().is_some_and(|partner| partner.has_geo()),
         wait_limit: wait_limit.clone(),
         stopping: stopping.clone(),
@@ -86,9 +92,10 @@ pub(super) fn gateway(
         services,
         options,
     ));
-    let schedules = Arc::new(Schedules::new(shards.clone(), Arc::clone(&sessions.starts)));
+    let schedules = Schedules::new(shards.clone(), Arc::clone(&sessions.starts));
+    let schedules = Arc::new(schedules.excluding(region::excluded_tenants(config, &shards)));
     let memory = Arc::new(AgentMemory::new(
-        shards.clone(),
+        sessions.starts.names.clone(),
         Arc::clone(&services.memory),
         Arc::clone(&quotas),
         wait_limit.clone(),
@@ -103,8 +110,7 @@ pub(super) fn gateway(
         keys,
     ));
     let cluster = Arc::new(Cluster::new(shards, engines.collect(), services, capacity, Arc::clone(&backups)));
-    let regions = Regions::new(Arc::clone(&node), partner, access.tokens.clone(), stopping.clone())
-        .derived_from(config.node.world.clone(), config.node.machine.clone());
+    let regions = Regions::new(Arc::clone(&node), partner, access.tokens.clone(), stopping.clone());
 
     let exporter = Arc::new(Exporter {
         node: Arc::clone(&node),
@@ -157,6 +163,23 @@ pub(super) fn gateway(
         skipping_clock,
         stopping,
     }
+}
+
+/// The clusters with the same sessions, and those of the other regions.
+type OtherClusters = (Option<Arc<Partner>>, Option<Arc<mesh::Mesh>>);
+
+pub(super) fn other_clusters(
+    config: &Config,
+    redactor: &Redactor,
+    losses: Arc<quic::Losses>,
+) -> Result<OtherClusters, StartError> {
+    let partner = config.partner.as_ref().map(|partner| partner.connect(redactor)).transpose();
+    let partner = partner.map_err(StartError::Partner)?;
+    let is_in_world = config.mesh.as_ref().is_some_and(|mesh| !mesh.witness.is_empty());
+    let clock = Arc::new(consensus::SystemClock);
+    let partner = partner.map(|routes| Partner::new(routes, losses, clock, is_in_world));
+    let mesh = config.mesh.as_ref().map(|mesh| mesh.connect(redactor)).transpose();
+    Ok((partner.map(Arc::new), mesh.map_err(StartError::Partner)?.map(mesh::Mesh::new).map(Arc::new)))
 }
 
 pub(super) fn clock(skipping: Option<Arc<service::SkippingClock>>) -> Arc<dyn consensus::Clock> {
@@ -217,13 +240,15 @@ pub(super) async fn services(
     router: Arc<Router>,
     tools: Arc<tools::Tools>,
     redis: Option<&Arc<Redis>>,
+    mesh: Option<Arc<mesh::Mesh>>,
 ) -> Result<Services, StartError> {
     let timeouts = Timeouts {
         lease: Duration::from_millis(config.node.worker_lease_ms),
         reconnect: Duration::from_millis(config.node.worker_reconnect_ms),
     };
     let groups = node.groups().values().cloned();
-    let workers = Arc::new(Workers::start(node.peers(), groups, node.clock(), timeouts));
+    let shares = Arc::new(shares::Shares::new(node, mesh.clone()));
+    let workers = Arc::new(Workers::start(node.peers(), groups, node.clock(), timeouts, shares));
     let redactor = router.redactor().clone();
     workers.streams().redact_with(move |text| redactor.take_redacted(text));
     vendors::price_reported_calls(&workers, &router);
@@ -262,6 +287,7 @@ pub(super) async fn services(
         cache,
         memory,
         groups,
+        mesh,
         sweep,
         files,
         admission: Arc::default(),

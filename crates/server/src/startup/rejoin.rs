@@ -1,4 +1,4 @@
-//! Leaves a cluster that can no longer follow its owner.
+//! Leaves a cluster that can no longer follow its owner, that has lost its majority, or that has excluded this node.
 //!
 //! A running node only records that decision. Its next start moves the data aside, and makes or joins the new copy.
 
@@ -14,6 +14,7 @@ use storage::{Identity, Rejoin, SetAside};
 use tls::Tls;
 use tokio_util::sync::CancellationToken;
 
+use super::roster::{self, Exit};
 use crate::{Config, error::StartError};
 
 /// How often a node asks its fellow members for their cluster, unless it follows the owner.
@@ -28,11 +29,11 @@ pub(super) fn resume(config: &mut Config) -> Result<Option<Rejoin>, StartError> 
     let rejoin = SetAside::new(&config.node.data_dir).resume().map_err(consensus::Error::from)?;
     if let Some(rejoin) = &rejoin {
         let left = format!("{:032x}", rejoin.cluster);
-        tracing::warn!(
-            left,
-            "the data of the former cluster is set aside; continuing in a new copy of the owner"
-        );
-        config.node.join = merged(rejoin.members.clone(), &config.node.join);
+        tracing::warn!(left, "the data of the former cluster is set aside; continuing as a new node");
+        // In a world, the seeds are the roster.
+        if config.node.world.is_none() {
+            config.node.join = merged(rejoin.members.clone(), &config.node.join);
+        }
     }
     Ok(rejoin)
 }
@@ -62,10 +63,10 @@ async fn ask(peer: String, tls: Option<&Tls>) -> Option<(String, Identity)> {
     }
 }
 
-/// Watches a node with a partner. Cancels `restart` once it has recorded that it leaves its cluster.
+/// Watches a node with this peer `address`. Cancels `restart` once it has recorded that it leaves its cluster.
 pub(super) async fn watch(
     gateway: Arc<Gateway>,
-    seeds: Vec<String>,
+    (seeds, address): (Vec<String>, String),
     tls: Option<Tls>,
     restart: CancellationToken,
 ) {
@@ -75,6 +76,7 @@ pub(super) async fn watch(
             let rejoin = tokio::select! {
                 rejoin = until_replaced(&gateway, &seeds, tls.as_ref()) => rejoin,
                 rejoin = until_saved(&gateway, &set_aside) => rejoin,
+                rejoin = Box::pin(until_alone(&gateway, &set_aside, tls.as_ref(), &address)) => rejoin,
             };
             match set_aside.mark(&rejoin) {
                 Ok(()) => return restart.cancel(),
@@ -102,7 +104,7 @@ async fn until_replaced(gateway: &Gateway, seeds: &[String], tls: Option<&Tls>) 
     loop {
         let mut pause = ASK_INTERVAL;
         if gateway.regions.may_join_successor() {
-            let peers = merged(fellows(&gateway.node), seeds);
+            let peers = merged(merged(fellows(&gateway.node), &gateway.node.roster()), seeds);
             let found = find_successor(&peers, tls, gateway.node.identity().cluster).await;
             if let Some((peer, _)) = found.filter(|_| gateway.regions.may_join_successor()) {
                 tracing::warn!(
@@ -132,6 +134,42 @@ async fn until_saved(gateway: &Gateway, set_aside: &SetAside) -> Rejoin {
                     "this cluster cannot follow its owner: saved its orphans to copy it again"
                 );
                 return decision(&gateway.node, true, fellows(&gateway.node));
+            }
+            Err(error) => {
+                tracing::error!(error, "cannot save the orphans, so the owner is not copied again; retrying");
+                // Half of them would keep a disk full.
+                let _ = set_aside.begin_saving();
+                tokio::time::sleep(RETRY_PAUSE).await;
+            }
+        }
+    }
+}
+
+/// Waits until the rest of its roster has gone on without this node, or has lost its data.
+async fn until_alone(gateway: &Gateway, set_aside: &SetAside, tls: Option<&Tls>, address: &str) -> Rejoin {
+    loop {
+        if roster::keep(gateway, tls, address).await == Exit::Excluded {
+            tracing::warn!(
+                "the world's file lists this node, but it is no member of its cluster: joining it anew"
+            );
+            return decision(&gateway.node, false, Vec::new());
+        }
+        let Some(since) = gateway.regions.orphans_without_quorum().await else {
+            tracing::error!(
+                "most voters of this cluster have lost their data or left the world's file, and there is no owner to \
+                 copy: let a standby take over, or run `orchestra cluster recover` on this node's directory"
+            );
+            tokio::time::sleep(RETRY_PAUSE).await;
+            continue;
+        };
+        match Box::pin(save(gateway, set_aside, &since)).await {
+            Ok(_) if !gateway.regions.has_owner_to_copy() => {}
+            Ok(orphans) => {
+                tracing::warn!(
+                    orphans,
+                    "most voters of this cluster are gone: saved its orphans to copy the owner"
+                );
+                return decision(&gateway.node, true, Vec::new());
             }
             Err(error) => {
                 tracing::error!(error, "cannot save the orphans, so the owner is not copied again; retrying");

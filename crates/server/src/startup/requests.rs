@@ -44,6 +44,9 @@ async fn respond(gateway: &Gateway, doctor: &Doctor, request: Bytes) -> Bytes {
                 _ = stopping.wait_for(|stopping| *stopping) => answer::Body::NotLeader(Empty {}),
             }
         }
+        Some(question::Body::Witness(relayed)) => {
+            answer::Body::Witness(Box::pin(gateway.regions.answer_relayed(relayed)).await)
+        }
         Some(request) => gateway.cluster.respond(request).await,
         // From a later release, which can tell by this response that the request is unknown here.
         None => answer::Body::Done(Empty {}),

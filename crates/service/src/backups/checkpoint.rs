@@ -4,11 +4,13 @@ use std::path::PathBuf;
 
 use ::backup::{File, Manifest, Shard, Signature, Source};
 use bytes::Bytes;
-use consensus::{Node, backup::Error};
+use consensus::{Group, Node, backup::Error};
 use futures_util::Stream;
+use machine::Read as _;
 use tokio_util::io::ReaderStream;
 
 use super::CopyKeys;
+use crate::shards::Shards;
 
 /// Maximum checkpoints kept. Each retains table files until it is deleted, or replaced by newer ones.
 const CHECKPOINTS_MAX: usize = 2;
@@ -22,11 +24,14 @@ pub(super) fn directory(node: &Node) -> PathBuf {
 
 /// Makes a checkpoint of every shard, with everything acknowledged so far.
 pub(super) async fn checkpoint(
-    node: &Node,
+    shards: &Shards,
     config: &serde_json::Value,
     keys: &CopyKeys,
 ) -> Result<Manifest, ::backup::Error> {
+    let node = shards.node();
     let mut manifest = copy_state(node, config).await?;
+    // The backup of a standby may be out of date, so it replaces none of the owner's.
+    manifest.origin = origin(shards).filter(|_| node.groups().values().all(Group::is_owned));
     let at = directory(node).join(&manifest.id);
     if let Err(error) = manifest.add_keys(&at, &keys.masters, &keys.recipients).await {
         // If this fails, a later checkpoint removes it.
@@ -67,6 +72,7 @@ async fn copy_state(node: &Node, config: &serde_json::Value) -> Result<Manifest,
         created_at: now.to_string(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         cluster: cluster_id(node),
+        origin: None,
         region: identity.region.0,
         database: made.database,
         shards: made.shards.into_iter().map(shard).collect(),
@@ -92,6 +98,24 @@ impl Source for LocalCheckpoint {
 }
 
 /// The id of the cluster, as manifests have it.
-pub(super) fn cluster_id(node: &Node) -> String {
+fn cluster_id(node: &Node) -> String {
     format!("{:032x}", node.identity().cluster)
+}
+
+/// The cluster with which the history of a world's region began. A restored one names no owner, and begins its own.
+fn origin(shards: &Shards) -> Option<String> {
+    let row = shards.node().groups().values().next()?.latest().shard();
+    (shards.mesh().is_some() && row.owner != 0 && row.origin != 0).then(|| format!("{:032x}", row.origin))
+}
+
+/// The [series](Manifest::series) of this node's backups.
+pub(super) fn series(shards: &Shards) -> String {
+    origin(shards).unwrap_or_else(|| cluster_id(shards.node()))
+}
+
+/// Whether this cluster answers for the backups of its series. In a world, only the owner does: the newest backup would
+/// otherwise be that of a standby that is cut off.
+pub(super) fn is_in_charge(shards: &Shards) -> bool {
+    let acts = |group: &Group| group.is_owned() && group.may_act();
+    shards.mesh().is_none() || shards.node().groups().values().all(acts)
 }

@@ -82,7 +82,7 @@ impl Backups {
 
     /// Makes a checkpoint of every shard, with everything acknowledged so far.
     pub async fn create_checkpoint(&self) -> Result<Checkpoint> {
-        let manifest = checkpoint(self.shards.node(), &self.config, &self.keys).await;
+        let manifest = checkpoint(&self.shards, &self.config, &self.keys).await;
         manifest.map(describe).map_err(|error| ApiError::new(error::UNAVAILABLE, error.to_string()))
     }
 
@@ -116,6 +116,7 @@ fn describe(manifest: Manifest) -> Checkpoint {
         created_at,
         version,
         cluster,
+        origin,
         region,
         database,
         shards,
@@ -128,7 +129,7 @@ fn describe(manifest: Manifest) -> Checkpoint {
         |File { name, bytes, shared, path, sha256 }| CheckpointFile { name, bytes, shared, path, sha256 };
     let shards = shards.into_iter().map(shard).collect();
     let files = files.into_iter().map(file).collect();
-    Checkpoint { format, id, created_at, version, cluster, region, database, shards, files, config }
+    Checkpoint { format, id, created_at, version, cluster, origin, region, database, shards, files, config }
 }
 
 fn io(what: &str) -> impl FnOnce(std::io::Error) -> ApiError {

@@ -1,4 +1,4 @@
-//! Scheduled backups. The leader of shard 0 makes them; every node monitors their age.
+//! Scheduled backups. The leader of shard 0 makes them; every node of its cluster monitors their age.
 
 use std::{
     path::Path,
@@ -17,7 +17,7 @@ use tokio::sync::watch;
 
 use super::{
     Backups,
-    checkpoint::{LocalCheckpoint, checkpoint, cluster_id, directory},
+    checkpoint::{LocalCheckpoint, checkpoint, directory, is_in_charge, series},
 };
 
 /// Shard whose leader makes backups.
@@ -90,7 +90,7 @@ impl Backups {
     pub async fn run(self: Arc<Self>, options: BackupOptions, mut stopping: watch::Receiver<bool>) {
         let every = options.every;
         self.schedule.enabled.store(true, Ordering::Relaxed);
-        let watched_since = self.shards.node().clock().wall();
+        let mut watched_since = self.shards.node().clock().wall();
         let mut tick =
             tokio::time::interval((every / 10).clamp(Duration::from_secs(1), Duration::from_secs(60)));
         loop {
@@ -102,6 +102,13 @@ impl Backups {
             // Check before the attempt, and whatever its result: backups also become overdue while the store is
             // unreachable.
             let now = self.shards.node().clock().wall();
+            if !is_in_charge(&self.shards) {
+                // What this node knows is out of date by the time that its cluster takes over.
+                watched_since = now;
+                self.schedule.set_newest(None);
+                self.schedule.overdue.store(false, Ordering::Relaxed);
+                continue;
+            }
             if self.schedule.update_overdue(watched_since, now, every) {
                 tracing::error!(to = options.to, ?every, "backup is overdue");
             }
@@ -117,7 +124,7 @@ impl Backups {
 
     async fn back_up_if_due(&self, options: &BackupOptions) -> Result<(), ::backup::Error> {
         let (store, node, schedule) = (Store::open(&options.to)?, self.shards.node(), &self.schedule);
-        let newest = store.newest(Some(&cluster_id(node))).await?;
+        let newest = store.newest(&series(&self.shards)).await?;
         let started =
             newest.as_ref().and_then(|manifest| Some((manifest.id.clone(), time_of(&manifest.id)?)));
         let is_due = started.as_ref().is_none_or(|(_, at)| age(*at, node.clock().wall()) >= options.every);
@@ -127,7 +134,7 @@ impl Backups {
             return Ok(());
         }
         let store = store.signing(options.read_signing_key()?);
-        let manifest = checkpoint(node, &self.config, &self.keys).await?;
+        let manifest = checkpoint(&self.shards, &self.config, &self.keys).await?;
         let at = directory(node).join(&manifest.id);
         let pace = Throttle::new(options.mib_per_second << 20);
         let result = ::backup::create(&store, &LocalCheckpoint(at.clone()), manifest, &pace).await;
@@ -139,7 +146,7 @@ impl Backups {
             new_bytes = written.new_bytes,
             "created backup"
         );
-        for id in ::backup::keep_newest(&store, &manifest.cluster, options.keep).await? {
+        for id in ::backup::keep_newest(&store, manifest.series(), options.keep).await? {
             tracing::info!(id, "deleted old backup");
         }
         schedule.set_newest(time_of(&manifest.id).map(|at| (manifest.id, at)));

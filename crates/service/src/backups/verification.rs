@@ -12,7 +12,10 @@ use consensus::Throttle;
 use ids::{ShardId, Timestamp};
 use tokio::{sync::watch, time::sleep};
 
-use super::{BackupOptions, Backups, checkpoint::cluster_id};
+use super::{
+    BackupOptions, Backups,
+    checkpoint::{is_in_charge, series},
+};
 use crate::upkeep::{grace, pause, poll_interval};
 
 /// The longest wait after a failed attempt, which may have read a whole backup.
@@ -26,13 +29,19 @@ impl Backups {
         every: Duration,
         mut stopping: watch::Receiver<bool>,
     ) {
-        let watched_since = self.shards.node().clock().wall();
+        let mut watched_since = self.shards.node().clock().wall();
         let work = async {
             // A node that was killed has left its copy behind.
             self.remove_scratch().await;
             self.upkeep.update(|status| status.verification = Some(CheckStatus::default()));
             let mut last = None;
             loop {
+                if !is_in_charge(&self.shards) {
+                    watched_since = self.shards.node().clock().wall();
+                    self.upkeep.update(|status| status.verification = Some(CheckStatus::default()));
+                    sleep(poll_interval(every)).await;
+                    continue;
+                }
                 let failure = self.verify_if_due(&options, every, &mut last).await.err();
                 if let Some(error) = &failure {
                     tracing::error!(error, "cannot verify the newest backup");
@@ -60,15 +69,15 @@ impl Backups {
     ) -> Result<(), String> {
         let text = |error: Error| error.to_string();
         let (node, pace) = (self.shards.node(), Throttle::new(options.mib_per_second << 20));
-        let (store, cluster) = (Store::open(&options.to).map_err(text)?.paced(pace), cluster_id(node));
-        *last = store.verification(&cluster).await.map_err(text)?;
+        let (store, series) = (Store::open(&options.to).map_err(text)?.paced(pace), series(&self.shards));
+        *last = store.verification(&series).await.map_err(text)?;
         let newest = self.newest().map(|(id, _)| id);
         let is_leader = node.groups().get(&ShardId(0)).is_some_and(|group| group.leads());
         if !is_leader || !is_due(last.as_ref(), newest.as_deref(), node.clock().wall(), every) {
             return Ok(());
         }
         let signer = options.read_signing_key().map_err(text)?.map(|key| key.signer());
-        let verified = self.verify_newest(&store, &cluster, signer).await;
+        let verified = self.verify_newest(&store, &series, signer).await;
         self.remove_scratch().await;
         let Some(result) = verified? else { return Ok(()) };
         match result.problems.first() {
@@ -77,20 +86,20 @@ impl Backups {
         }
         // Damage is reported even if the store takes no writes.
         let result = &*last.insert(result);
-        store.set_verification(&cluster, result).await.map_err(text)
+        store.set_verification(&series, result).await.map_err(text)
     }
 
     /// `None` if there is no backup, or if it was deleted while it was read.
     async fn verify_newest(
         &self,
         store: &Store,
-        cluster: &str,
+        series: &str,
         signer: Option<Signer>,
     ) -> Result<Option<CheckResult>, String> {
         let result = |backup, rows, problems| {
             Some(CheckResult { at: Text(self.shards.node().clock().wall()), backup, rows, problems })
         };
-        let manifest = match store.newest(Some(cluster)).await {
+        let manifest = match store.newest(series).await {
             Ok(Some(manifest)) => manifest,
             Ok(None) => return Ok(None),
             Err(error @ Error::Damaged { .. }) => return Ok(result(None, 0, vec![error.to_string()])),

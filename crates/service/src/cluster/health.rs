@@ -34,6 +34,11 @@ impl Cluster {
         if self.node().groups().values().any(|group| group.is_owned() && !group.may_act()) {
             errors.push("waiting to learn whether the partner has taken over".to_owned());
         }
+        if self.follower.is_behind() {
+            errors.push(
+                "waiting for the tokens, workflows and limits of the world: is its witness up?".to_owned(),
+            );
+        }
         errors.extend(status.broken.into_values());
         errors.extend(status.refused);
         errors.extend(status.writes_stopped.map(|reason| format!("writes: {reason}")));

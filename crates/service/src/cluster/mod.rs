@@ -24,6 +24,7 @@ use crate::{
     backups::Backups,
     capacity::{Capacity, Usage},
     shards::Shards,
+    world::Follower,
 };
 
 /// Reports on the cluster and changes it. Owns the engines of this node, which stop when it is dropped.
@@ -38,6 +39,7 @@ pub struct Cluster {
     evaluator: Arc<Evaluator>,
     capacity: Arc<Capacity>,
     backups: Arc<Backups>,
+    follower: Arc<Follower>,
 }
 
 impl Cluster {
@@ -54,6 +56,7 @@ impl Cluster {
         Self {
             engines,
             _measuring: AbortOnDropHandle::new(tokio::spawn(measuring)),
+            follower: Arc::new(Follower::new(shards.clone())),
             shards,
             workers: Arc::clone(&services.workers),
             router: Arc::clone(&services.router),
@@ -67,6 +70,16 @@ impl Cluster {
     /// This node.
     pub fn node(&self) -> &Node {
         self.shards.node()
+    }
+
+    /// Follows the state of the world.
+    pub fn follower(&self) -> Arc<Follower> {
+        Arc::clone(&self.follower)
+    }
+
+    /// Whether a change to a token, a workflow, a tenant or a queue holds in all regions.
+    pub fn shares_state(&self) -> bool {
+        crate::world::is_shared(&self.shards)
     }
 
     /// Has the calls of models counted that this node makes outside sessions.

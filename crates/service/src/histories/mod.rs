@@ -74,7 +74,7 @@ impl Histories {
         let (_, definition) =
             self.workflows.definition(tenant, &WorkflowRef::Source(export.workflow)).await?;
         check_pinned(&history, definition.hash)?;
-        let durability = self.workflows.declared(&definition).durability;
+        let durability = self.store.durability(self.workflows.declared(&definition).durability);
         if history.lock.is_none() {
             history.lock = Box::pin(self.declared_lock(&definition, &history)).await?;
         }
@@ -243,7 +243,7 @@ impl Histories {
         mut history: History,
         id: SessionId,
     ) -> Result<Started> {
-        let _reservation = self.starts.admit(tenant, durability)?;
+        let _reservation = self.starts.admit(tenant, durability).await?;
         history.limits = self.capacity.capped(history.limits);
         let group = self.shards.group(id.shard())?;
         self.workflows.put(group, Arc::clone(&definition)).await?;
@@ -252,6 +252,7 @@ impl Histories {
             self.shards.check_level(group, Feature::LastingEffects.level(), "the session needs").await?;
         }
         let version = self.copy_version(tenant, history.origin, definition.hash).await?;
+        let lock = self.starts.names.take_lock(tenant, history.lock.as_ref()).await?;
         let history = Arc::new(history);
         let command = Command::ImportSession {
             session: id,
@@ -262,7 +263,7 @@ impl Histories {
         };
         let outcome = match record::command_len(&command) {
             bytes if bytes > limits::IMPORT_BYTES_MAX => Err(too_large(&format!("about {bytes} bytes"))),
-            _ => self.shards.propose(group, command).await,
+            _ => self.shards.propose(group, crate::names::named(lock, command)).await,
         };
         match outcome {
             Ok(Outcome::Started { session, created }) => {

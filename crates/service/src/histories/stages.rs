@@ -74,7 +74,7 @@ impl Histories {
             return Ok((id, Some(self.starts.respond_to_copy(target.group, id, false).await?)));
         }
         self.check_original(tenant, head.origin, head.digest).await?;
-        let durability = self.workflows.declared(&definition).durability;
+        let durability = self.store.durability(self.workflows.declared(&definition).durability);
         self.begin_stages(target, (definition, durability), head).await?;
         Ok((id, None))
     }
@@ -173,7 +173,7 @@ impl Histories {
             let detail = "an earlier attempt was abandoned, and is being removed; retry the request";
             return Err(ApiError::new(error::UNAVAILABLE, detail));
         }
-        let _reservation = self.starts.admit(target.tenant, durability)?;
+        let _reservation = self.starts.admit(target.tenant, durability).await?;
         head.limits = self.capacity.capped(head.limits);
         self.workflows.put(target.group, definition).await?;
         head.lock = copies::supported(target.group, head.lock);
@@ -186,9 +186,14 @@ impl Histories {
         stage: Arc<ImportStage>,
         version: u32,
     ) -> Result<Outcome> {
+        let lock = match &*stage {
+            ImportStage::Begin { head, .. } => head.lock.clone(),
+            _ => target.row().and_then(|row| row.head.lock.clone()),
+        };
+        let lock = self.starts.names.take_lock(target.tenant, lock.as_ref()).await?;
         let command =
             Command::Import { session: target.id, tenant: target.tenant.to_owned(), stage, version };
-        self.shards.propose(target.group, command).await
+        self.shards.propose(target.group, crate::names::named(lock, command)).await
     }
 
     /// Stores chunks, and lets the import hold them. Their digests are computed here, so they cannot be wrong.

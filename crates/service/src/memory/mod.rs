@@ -1,6 +1,7 @@
 //! Agent memory: namespaces of records that outlive sessions.
 
 pub(crate) mod convert;
+pub(crate) mod steps;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -14,14 +15,20 @@ use api::{
 use consensus::Group;
 use ids::{NamespaceId, Timestamp};
 use machine::{
-    Command, Feature, Key, MemoryPolicy, MemoryRequest, MemoryUpdate, MemoryUsageRow, NamespaceRow,
-    Read as _, Row, limits,
+    Command, Feature, Key, MemoryPolicy, MemoryRequest, MemoryUpdate, MemoryUsageRow, Name, NameKind,
+    NamespaceRow, Read as _, Row, limits,
 };
 use memory::{Memory, Namespace};
 use storage::View;
 use tokio::{sync::watch, time::Instant};
 
-use crate::{errors, quotas::Quotas, shards::Shards, waits::WaitLimit};
+use crate::{
+    errors,
+    names::{Names, named},
+    quotas::Quotas,
+    shards::Shards,
+    waits::WaitLimit,
+};
 
 /// Size of the contents at which a page or the result of a search ends, in bytes. gRPC clients take responses of up to
 /// 4 MiB unless told otherwise.
@@ -42,9 +49,16 @@ fn request() -> MemoryRequest {
     MemoryRequest { id: rand::random(), repeatable_ms: REPEATABLE_MS }
 }
 
+/// The name of a namespace, if it is valid.
+fn name_of(tenant: &str, namespace: &str) -> Result<Name> {
+    memory::check_namespace(namespace).map_err(errors::invalid_memory)?;
+    Ok(Name::new(NameKind::Namespace, tenant, namespace))
+}
+
 /// Reads, writes and searches the tenants' namespaces.
 pub struct AgentMemory {
     shards: Shards,
+    pub(crate) names: Names,
     memory: Arc<Memory>,
     quotas: Arc<Quotas>,
     wait_limit: WaitLimit,
@@ -55,13 +69,13 @@ impl AgentMemory {
     /// Creates the service. `memory` holds the search indexes, which it shares with the engines.
     #[must_use]
     pub fn new(
-        shards: Shards,
+        names: Names,
         memory: Arc<Memory>,
         quotas: Arc<Quotas>,
         wait_limit: WaitLimit,
         stopping: watch::Receiver<bool>,
     ) -> Self {
-        Self { shards, memory, quotas, wait_limit, stopping }
+        Self { shards: names.shards.clone(), names, memory, quotas, wait_limit, stopping }
     }
 
     /// What the searches of this node have taken, for steps and the API.
@@ -80,14 +94,14 @@ impl AgentMemory {
         let limit = limit.clamp(1, NAMESPACES_MAX);
         let (namespaces, next_cursor) =
             self.shards.page_by_name(Key::NamespaceName, tenant, (after, limit), read).await?;
+        self.shards.until_all_copied().await?;
         Ok(NamespacePage { namespaces, next_cursor, missing_regions: Vec::new() })
     }
 
     /// A namespace.
     pub async fn namespace(&self, tenant: &str, name: &str) -> Result<NamespaceInfo> {
-        let group = self.group_of_memory(tenant, name)?;
-        self.shards.read(group).await?;
-        self.find_namespace(group, tenant, name).map(|(_, row)| NamespaceInfo::from(&row))
+        let read = |group: &Group| self.find_namespace(group, tenant, name);
+        self.read(tenant, name, read).await.map(|(_, row)| NamespaceInfo::from(&row))
     }
 
     /// Changes the given settings of a namespace.
@@ -104,8 +118,7 @@ impl AgentMemory {
 
     /// The settings of a namespace, or those of a new one.
     async fn policy(&self, tenant: &str, name: &str) -> Result<MemoryPolicy> {
-        let group = self.group_of_memory(tenant, name)?;
-        self.shards.read(group).await?;
+        let group = self.names.locate(&name_of(tenant, name)?).await?;
         let view = group.latest();
         let found = machine::namespace(&view, tenant, name);
         view.check().map_err(errors::storage)?;
@@ -114,7 +127,9 @@ impl AgentMemory {
 
     /// Deletes a namespace with all its records.
     pub async fn delete_namespace(&self, tenant: &str, name: &str) -> Result<()> {
-        self.update_memory(tenant, name, MemoryUpdate::Delete).await
+        self.update_memory(tenant, name, MemoryUpdate::Delete).await?;
+        self.names.give_up(&name_of(tenant, name)?).await;
+        Ok(())
     }
 
     /// Writes records, all or none. Returns their keys.
@@ -165,24 +180,34 @@ impl AgentMemory {
             | MemoryUpdate::Embed { .. }
             | MemoryUpdate::Delete => {}
         }
-        let group = self.group_of_memory(tenant, name)?;
-        let _reservation = self.quotas.admit_update(group, (tenant, name), &update)?;
+        let (group, of) = (self.group_of_memory(tenant, name)?, name_of(tenant, name)?);
+        let held = match update {
+            _ if self.shards.mesh().is_none() => None,
+            MemoryUpdate::Configure(_) | MemoryUpdate::Write { .. } | MemoryUpdate::Copy { .. } => {
+                self.names.claim(of).await?
+            }
+            MemoryUpdate::Remove { .. } | MemoryUpdate::Embed { .. } | MemoryUpdate::Delete => {
+                self.names.locate(&of).await.map(|_| None)?
+            }
+        };
+        let _reservation = self.quotas.admit_update(group, (tenant, name), &update).await?;
         let (tenant, namespace) = (tenant.to_owned(), name.to_owned());
-        self.shards.propose(group, Command::Memory { tenant, namespace, update }).await.map(drop)
+        self.shards.propose(group, named(held, Command::Memory { tenant, namespace, update })).await.map(drop)
     }
 
     /// A record.
     pub async fn record(&self, tenant: &str, name: &str, key: &str) -> Result<Record> {
-        let group = self.group_of_memory(tenant, name)?;
-        self.shards.read(group).await?;
-        let view = group.latest();
-        let found = machine::namespace(&view, tenant, name);
-        let record = found.and_then(|(id, _)| view.get(&Key::Memory(id, key.into())));
-        view.check().map_err(errors::storage)?;
-        match record {
-            Some(Row::Memory(record)) => Ok(convert::record(key.to_owned(), &record)),
-            _ => Err(ApiError::not_found(format!("record {key:?} in the namespace {name:?}"))),
-        }
+        let read = |group: &Group| {
+            let view = group.latest();
+            let found = machine::namespace(&view, tenant, name);
+            let record = found.and_then(|(id, _)| view.get(&Key::Memory(id, key.into())));
+            view.check().map_err(errors::storage)?;
+            match record {
+                Some(Row::Memory(record)) => Ok(convert::record(key.to_owned(), &record)),
+                _ => Err(ApiError::not_found(format!("record {key:?} in the namespace {name:?}"))),
+            }
+        };
+        self.read(tenant, name, read).await
     }
 
     /// The records whose keys begin with `prefix`, by key. A page begins after the record `after`.
@@ -194,39 +219,40 @@ impl AgentMemory {
         after: Option<&str>,
         limit: usize,
     ) -> Result<RecordPage> {
-        let group = self.group_of_memory(tenant, name)?;
-        self.shards.read(group).await?;
-        let (id, _) = self.find_namespace(group, tenant, name)?;
-        let limit = limit.clamp(1, RECORDS_MAX);
-        let from = after.map_or_else(String::new, |after| format!("{after}\0"));
-        let (from, to) =
-            (Key::Memory(id, from.max(prefix.into())), Key::Memory(NamespaceId(id.0 + 1), String::new()));
-        let view = group.latest();
-        let (mut records, mut room, mut is_last) = (Vec::<Record>::new(), PAGE_BYTES, true);
-        for (key, row) in view.scan(&from, &to, limit + 1) {
-            let (Key::Memory(_, key), Row::Memory(row)) = (key, row) else { continue };
-            if !key.starts_with(prefix) {
-                break;
+        let read = |group: &Group| {
+            let (id, _) = self.find_namespace(group, tenant, name)?;
+            let limit = limit.clamp(1, RECORDS_MAX);
+            let from = after.map_or_else(String::new, |after| format!("{after}\0"));
+            let (from, to) =
+                (Key::Memory(id, from.max(prefix.into())), Key::Memory(NamespaceId(id.0 + 1), String::new()));
+            let view = group.latest();
+            let (mut records, mut room, mut is_last) = (Vec::<Record>::new(), PAGE_BYTES, true);
+            for (key, row) in view.scan(&from, &to, limit + 1) {
+                let (Key::Memory(_, key), Row::Memory(row)) = (key, row) else { continue };
+                if !key.starts_with(prefix) {
+                    break;
+                }
+                if records.len() == limit || room == 0 {
+                    is_last = false;
+                    break;
+                }
+                room = room.saturating_sub(row.content.len() + row.metadata.len());
+                records.push(convert::record(key, &row));
             }
-            if records.len() == limit || room == 0 {
-                is_last = false;
-                break;
-            }
-            room = room.saturating_sub(row.content.len() + row.metadata.len());
-            records.push(convert::record(key, &row));
-        }
-        view.check().map_err(errors::storage)?;
-        let next_cursor = records.last().filter(|_| !is_last).map(|last| last.key.clone());
-        Ok(RecordPage { records, next_cursor })
+            view.check().map_err(errors::storage)?;
+            let next_cursor = records.last().filter(|_| !is_last).map(|last| last.key.clone());
+            Ok(RecordPage { records, next_cursor })
+        };
+        self.read(tenant, name, read).await
     }
 
     /// The records that match a text best.
     pub async fn search_memory(&self, tenant: &str, name: &str, search: SearchBody) -> Result<FoundRecords> {
         let query = convert::query(search)?;
-        let group = self.group_of_memory(tenant, name)?;
-        self.shards.read(group).await?;
+        let group = self.names.locate(&name_of(tenant, name)?).await?;
         let namespace = Namespace { group: group.clone(), tenant: tenant.into(), name: name.into() };
         let found = self.memory.search(&namespace, query).await.map_err(errors::memory)?;
+        self.shards.until_copied(group).await?;
         let mut room = PAGE_BYTES;
         let fitting = found.matches.into_iter().take_while(|found| {
             let is_fitting = room > 0;
@@ -251,27 +277,27 @@ impl AgentMemory {
 
     /// An existing namespace, with this node's replica of its shard up to date.
     async fn memory_namespace(&self, tenant: &str, name: &str) -> Result<Namespace> {
-        let group = self.group_of_memory(tenant, name)?;
-        self.shards.read(group).await?;
+        let group = self.names.locate(&name_of(tenant, name)?).await?;
         self.find_namespace(group, tenant, name)?;
         Ok(Namespace { group: group.clone(), tenant: tenant.into(), name: name.into() })
     }
 
-    /// Copies all records of a namespace into a new one, as they are at one moment.
+    /// Copies all records of a namespace into a new one in the same region, as they are at one moment.
     pub async fn copy_memory(&self, tenant: &str, from: &str, to: &str) -> Result<Copied> {
-        let (source, target) = (self.group_of_memory(tenant, from)?, self.group_of_memory(tenant, to)?);
+        let target = self.group_of_memory(tenant, to)?;
+        let source = self.names.locate(&name_of(tenant, from)?).await?;
         self.shards.read(target).await?;
         if self.find_namespace(target, tenant, to).is_ok() {
             let detail = format!("the namespace {to:?} exists: delete it first, or choose another name");
             return Err(ApiError::new(error::CONFLICT, detail));
         }
-        self.shards.read(source).await?;
         let view = source.view();
         let found = machine::namespace(&view, tenant, from);
         view.check().map_err(errors::storage)?;
         let (id, row) = found.ok_or_else(|| ApiError::not_found(format!("namespace {from:?}")))?;
         // Each page is admitted again, but a copy that cannot be complete should not begin.
-        drop(self.quotas.admit_records(tenant, row.records)?);
+        drop(self.quotas.admit_records(tenant, row.records).await?);
+        self.names.take(name_of(tenant, to)?).await?;
         self.update_memory(tenant, to, MemoryUpdate::Configure(row.policy)).await?;
         let (mut next, end) = (String::new(), Key::Memory(NamespaceId(id.0 + 1), String::new()));
         loop {
@@ -318,73 +344,84 @@ impl AgentMemory {
 
     /// What has changed in a namespace after one of its changes; without one, only the number of the last change.
     async fn memory_changes(&self, tenant: &str, name: &str, after: Option<u64>) -> Result<Changes> {
-        let group = self.group_of_memory(tenant, name)?;
-        self.shards.read(group).await?;
-        let (id, row) = self.find_namespace(group, tenant, name)?;
-        let view = group.view();
-        let after = after.unwrap_or(row.change).min(row.change);
-        let (from, to) = (Key::MemoryChange(id, after + 1), Key::MemoryChange(id, row.change + 1));
-        let (mut changes, mut next, mut room) = (Vec::new(), row.change, PAGE_BYTES);
-        let page = view.scan(&from, &to, RECORDS_MAX);
-        let is_last = page.len() < RECORDS_MAX;
-        let mut last = after;
-        for (key, change) in page {
-            let (Key::MemoryChange(_, number), Row::MemoryChange(change)) = (key, change) else { continue };
-            if room == 0 {
-                next = last;
-                break;
-            }
-            last = number;
-            if !is_last {
-                next = number;
-            }
-            let record = match view.get(&Key::Memory(id, change.key.clone())) {
-                // Since then, the record has only got a vector.
-                Some(Row::Memory(row)) if row.version <= after => continue,
-                Some(Row::Memory(row)) => {
-                    room = room.saturating_sub(row.content.len() + row.metadata.len());
-                    Some(convert::record(change.key.clone(), &row))
+        let read = |group: &Group| {
+            let (id, row) = self.find_namespace(group, tenant, name)?;
+            let view = group.view();
+            let after = after.unwrap_or(row.change).min(row.change);
+            let (from, to) = (Key::MemoryChange(id, after + 1), Key::MemoryChange(id, row.change + 1));
+            let (mut changes, mut next, mut room) = (Vec::new(), row.change, PAGE_BYTES);
+            let page = view.scan(&from, &to, RECORDS_MAX);
+            let is_last = page.len() < RECORDS_MAX;
+            let mut last = after;
+            for (key, change) in page {
+                let (Key::MemoryChange(_, number), Row::MemoryChange(change)) = (key, change) else {
+                    continue;
+                };
+                if room == 0 {
+                    next = last;
+                    break;
                 }
-                _ => None,
-            };
-            changes.push(Change { key: change.key, record });
-        }
-        view.check().map_err(errors::storage)?;
-        // Removals are remembered for an hour.
-        Ok(Changes { changes, next, complete: after >= row.forgotten })
+                last = number;
+                if !is_last {
+                    next = number;
+                }
+                let record = match view.get(&Key::Memory(id, change.key.clone())) {
+                    // Since then, the record has only got a vector.
+                    Some(Row::Memory(row)) if row.version <= after => continue,
+                    Some(Row::Memory(row)) => {
+                        room = room.saturating_sub(row.content.len() + row.metadata.len());
+                        Some(convert::record(change.key.clone(), &row))
+                    }
+                    _ => None,
+                };
+                changes.push(Change { key: change.key, record });
+            }
+            view.check().map_err(errors::storage)?;
+            // Removals are remembered for an hour.
+            Ok(Changes { changes, next, complete: after >= row.forgotten })
+        };
+        self.read(tenant, name, read).await
     }
 
     /// What happened in a namespace in the last 90 days, by hour or by day in UTC. Periods without changes are left
     /// out.
     pub async fn memory_usage(&self, tenant: &str, name: &str, period: Period) -> Result<Vec<Usage>> {
-        let group = self.group_of_memory(tenant, name)?;
-        self.shards.read(group).await?;
-        let (id, _) = self.find_namespace(group, tenant, name)?;
-        let view = group.latest();
-        let hour = view.shard().now.0 / 3_600_000_000;
-        // Older rows remain until there is a new one.
-        let oldest = hour.saturating_sub(limits::MEMORY_USAGE_HOURS);
-        let (from, to) = (Key::MemoryUsage(id, oldest), Key::MemoryUsage(NamespaceId(id.0 + 1), 0));
-        let mut periods: BTreeMap<u64, MemoryUsageRow> = BTreeMap::new();
-        for (key, row) in view.scan(&from, &to, usize::MAX) {
-            let (Key::MemoryUsage(_, hour), Row::MemoryUsage(row)) = (key, row) else { continue };
-            let begin = hour - hour % period.hours();
-            let before = periods.entry(begin).or_default();
-            *before = MemoryUsageRow {
-                written: before.written + row.written,
-                deleted: before.deleted + row.deleted,
-                expired: before.expired + row.expired,
-                ..row
-            };
-        }
-        view.check().map_err(errors::storage)?;
-        let from = |hour: u64| Timestamp::from_millis(hour * 3_600_000);
-        Ok(periods.iter().map(|(hour, row)| Usage::new(from(*hour), row)).collect())
+        let read = |group: &Group| {
+            let (id, _) = self.find_namespace(group, tenant, name)?;
+            let view = group.latest();
+            let hour = view.shard().now.0 / 3_600_000_000;
+            // Older rows remain until there is a new one.
+            let oldest = hour.saturating_sub(limits::MEMORY_USAGE_HOURS);
+            let (from, to) = (Key::MemoryUsage(id, oldest), Key::MemoryUsage(NamespaceId(id.0 + 1), 0));
+            let mut periods: BTreeMap<u64, MemoryUsageRow> = BTreeMap::new();
+            for (key, row) in view.scan(&from, &to, usize::MAX) {
+                let (Key::MemoryUsage(_, hour), Row::MemoryUsage(row)) = (key, row) else { continue };
+                let begin = hour - hour % period.hours();
+                let before = periods.entry(begin).or_default();
+                *before = MemoryUsageRow {
+                    written: before.written + row.written,
+                    deleted: before.deleted + row.deleted,
+                    expired: before.expired + row.expired,
+                    ..row
+                };
+            }
+            view.check().map_err(errors::storage)?;
+            let from = |hour: u64| Timestamp::from_millis(hour * 3_600_000);
+            Ok(periods.iter().map(|(hour, row)| Usage::new(from(*hour), row)).collect())
+        };
+        self.read(tenant, name, read).await
+    }
+
+    /// Reads from the shard of a namespace, and waits until what was read cannot be lost.
+    async fn read<T>(&self, tenant: &str, name: &str, read: impl FnOnce(&Group) -> Result<T>) -> Result<T> {
+        let group = self.names.locate(&name_of(tenant, name)?).await?;
+        let result = read(group);
+        self.shards.until_copied(group).await?;
+        result
     }
 
     fn group_of_memory(&self, tenant: &str, name: &str) -> Result<&Group> {
-        memory::check_namespace(name).map_err(errors::invalid_memory)?;
-        self.shards.group(memory::shard_of(tenant, name, self.shards.node().identity().shards))
+        self.names.group(&name_of(tenant, name)?)
     }
 
     fn find_namespace(&self, group: &Group, tenant: &str, name: &str) -> Result<(NamespaceId, NamespaceRow)> {

@@ -6,14 +6,13 @@ use api::{ApiError, Operation, Result, error, operations::Retry};
 use consensus::Group;
 use machine::{Key, MemoryUpdate, Quota, QuotaLimits, Read as _, Tally, TenantRow, TenantStatus};
 use parking_lot::Mutex;
+use shares::Taken;
 use tokio::{sync::OwnedMutexGuard, time::Instant};
 use workers::WorkerEntry;
 
-use super::{Quotas, bucket::Bucket, needs_tallies};
+use super::{Quotas, bucket::Bucket, needs_tallies, refusal};
 use crate::errors;
 
-/// Retry delay at a quota that has room again when something ends.
-const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// How long the count of workers waits for another node. Those of a silent one are on their way to the others.
 const WORKERS_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -35,10 +34,10 @@ struct State {
 }
 
 impl State {
-    fn starts(&mut self, per_minute: u64, tally: Tally) -> Bucket {
+    fn starts(&mut self, per_minute: u64, tally: Tally, elsewhere: u64) -> Bucket {
         let now = Instant::now();
         let bucket = self.starts.get_or_insert_with(|| Bucket::new(tally.started, now));
-        bucket.advance(per_minute, tally.started, now);
+        bucket.advance(per_minute, (tally.started, elsewhere), now);
         *bucket
     }
 }
@@ -51,6 +50,14 @@ pub(crate) struct Reservation {
     account: Option<Arc<Account>>,
     sessions: u64,
     records: u64,
+    /// In their place, if quotas count all regions together.
+    _in_region: Vec<Taken>,
+}
+
+impl Reservation {
+    fn in_region(taken: Vec<Taken>) -> Self {
+        Self { account: None, sessions: 0, records: 0, _in_region: taken }
+    }
 }
 
 impl Drop for Reservation {
@@ -90,20 +97,24 @@ impl Quotas {
     }
 
     /// Reserves room for a session that a client or a schedule starts.
-    pub(crate) fn admit_session(&self, tenant: &str) -> Result<Reservation> {
+    pub(crate) async fn admit_session(&self, tenant: &str) -> Result<Reservation> {
         let row = self.tenant(tenant)?;
         check_active(tenant, &row)?;
-        self.reserve_session(tenant, &row.limits)
+        self.reserve_session(tenant, &row.limits).await
     }
 
     /// Reserves room for a child, without which a suspended tenant could not finish its sessions.
-    pub(crate) fn admit_child(&self, tenant: &str) -> Result<Reservation> {
-        self.reserve_session(tenant, &self.tenant(tenant)?.limits)
+    pub(crate) async fn admit_child(&self, tenant: &str) -> Result<Reservation> {
+        self.reserve_session(tenant, &self.tenant(tenant)?.limits).await
     }
 
-    fn reserve_session(&self, tenant: &str, limits: &QuotaLimits) -> Result<Reservation> {
+    async fn reserve_session(&self, tenant: &str, limits: &QuotaLimits) -> Result<Reservation> {
         if !needs_tallies(limits) {
             return Ok(Reservation::default());
+        }
+        let in_region = Box::pin(self.take_session(tenant, limits)).await?;
+        if !in_region.is_empty() {
+            return Ok(Reservation::in_region(in_region));
         }
         let account = self.account(tenant);
         // Before the rows are read, so that a start that commits meanwhile counts twice instead of not at all.
@@ -112,32 +123,30 @@ impl Quotas {
         check_storage(limits, tally)?;
         let open = tally.sessions + state.sessions;
         if let Some(limit) = limits.get(Quota::Sessions).filter(|limit| open >= *limit) {
-            return Err(exceeded(Quota::Sessions, (open, limit), "when a session ends", Some(RETRY_AFTER)));
+            return Err(refusal::sessions((open, limit)));
         }
         if let Some(limit) = limits.get(Quota::StartsPerMinute) {
-            let bucket = state.starts(limit, tally);
+            let bucket = state.starts(limit, tally, self.starts_elsewhere(tenant));
             let used = bucket.used() + state.sessions;
             if used >= limit {
-                let wait =
-                    bucket.until((limit - 1).saturating_sub(state.sessions)).max(Duration::from_millis(1));
-                let reset = format!("in {:.1} s", wait.as_secs_f64());
-                return Err(exceeded(Quota::StartsPerMinute, (used, limit), &reset, Some(wait)));
+                let wait = bucket.until((limit - 1).saturating_sub(state.sessions));
+                return Err(refusal::starts((used, limit), wait));
             }
         }
         state.sessions += 1;
         drop(state);
-        Ok(Reservation { account: Some(account), sessions: 1, records: 0 })
+        Ok(Reservation { account: Some(account), sessions: 1, records: 0, _in_region: Vec::new() })
     }
 
     /// The recent starts of a tenant that has this limit.
     pub(super) fn starts(&self, tenant: &str, per_minute: u64) -> Result<Bucket> {
         let account = self.account(tenant);
         let mut state = account.state.lock();
-        Ok(state.starts(per_minute, self.tally(tenant)?))
+        Ok(state.starts(per_minute, self.tally(tenant)?, self.starts_elsewhere(tenant)))
     }
 
     /// Reserves room for the records that an update adds to a namespace in this shard.
-    pub(crate) fn admit_update(
+    pub(crate) async fn admit_update(
         &self,
         group: &Group,
         (tenant, name): (&str, &str),
@@ -154,19 +163,25 @@ impl Quotas {
             | MemoryUpdate::Embed { .. }
             | MemoryUpdate::Delete => return Ok(Reservation::default()),
         };
-        let view = group.latest();
-        if let Some((id, _)) = machine::namespace(&view, tenant, name) {
-            keys.retain(|key| view.get(&Key::Memory(id, (*key).clone())).is_none());
+        {
+            let view = group.latest();
+            if let Some((id, _)) = machine::namespace(&view, tenant, name) {
+                keys.retain(|key| view.get(&Key::Memory(id, (*key).clone())).is_none());
+            }
+            view.check().map_err(errors::storage)?;
         }
-        view.check().map_err(errors::storage)?;
-        self.admit_records(tenant, keys.len() as u64)
+        self.admit_records(tenant, keys.len() as u64).await
     }
 
     /// Reserves room for a write that adds this many records.
-    pub(crate) fn admit_records(&self, tenant: &str, records: u64) -> Result<Reservation> {
+    pub(crate) async fn admit_records(&self, tenant: &str, records: u64) -> Result<Reservation> {
         let limits = self.tenant(tenant)?.limits;
         if !needs_tallies(&limits) {
             return Ok(Reservation::default());
+        }
+        let in_region = Box::pin(self.take_records(tenant, &limits, records)).await?;
+        if !in_region.is_empty() {
+            return Ok(Reservation::in_region(in_region));
         }
         let account = self.account(tenant);
         let mut state = account.state.lock();
@@ -176,12 +191,11 @@ impl Quotas {
         if let Some(limit) =
             limits.get(Quota::MemoryRecords).filter(|limit| records > 0 && used + records > *limit)
         {
-            let reset = format!("for {records} more when records are deleted or expire");
-            return Err(exceeded(Quota::MemoryRecords, (used, limit), &reset, None));
+            return Err(refusal::records((used, limit), records));
         }
         state.records += records;
         drop(state);
-        Ok(Reservation { account: Some(account), sessions: 0, records })
+        Ok(Reservation { account: Some(account), sessions: 0, records, _in_region: Vec::new() })
     }
 
     /// Checks that a tenant may connect this run of a worker. Keep the result until it is connected.
@@ -189,17 +203,25 @@ impl Quotas {
     /// # Errors
     ///
     /// The tenant has as many other workers as it may.
-    pub async fn admit_worker(&self, tenant: &str, instance: &str) -> Result<Option<OwnedMutexGuard<()>>> {
+    pub async fn admit_worker(
+        &self,
+        tenant: &str,
+        instance: &str,
+    ) -> Result<Option<(OwnedMutexGuard<()>, Vec<Taken>)>> {
         let Some(limit) = self.tenant(tenant)?.limits.get(Quota::Workers) else { return Ok(None) };
         let turn = Arc::clone(&self.account(tenant).connecting).lock_owned().await;
         let connected = self.connected_workers().await;
         let used = count_workers(&connected, tenant);
         // Its node may not have noticed yet that its last connection has ended.
         let is_back = connected.iter().any(|worker| worker.tenant == tenant && worker.instance == instance);
-        if used >= limit && !is_back {
-            return Err(exceeded(Quota::Workers, (used, limit), "when a worker leaves", Some(RETRY_AFTER)));
+        if is_back {
+            return Ok(Some((turn, Vec::new())));
         }
-        Ok(Some(turn))
+        let in_region = self.take_worker(tenant, used).await?;
+        if used >= limit {
+            return Err(refusal::workers((used, limit)));
+        }
+        Ok(Some((turn, in_region)))
     }
 
     /// The workers of all tenants, at the nodes that respond.
@@ -223,16 +245,7 @@ pub(super) fn stored_mib(tally: Tally) -> u64 {
 fn check_storage(limits: &QuotaLimits, tally: Tally) -> Result<()> {
     let used = stored_mib(tally);
     let Some(limit) = limits.get(Quota::StorageMib).filter(|limit| used >= *limit) else { return Ok(()) };
-    let reset = "when sessions, records or conversations are deleted or expire";
-    Err(exceeded(Quota::StorageMib, (used, limit), reset, None))
-}
-
-fn exceeded(quota: Quota, (used, limit): (u64, u64), reset: &str, retry_after: Option<Duration>) -> ApiError {
-    let detail =
-        format!("quota {}: the tenant uses {used} of {limit}; there is room again {reset}", quota.name());
-    let retry_after_ms =
-        retry_after.map(|wait| u64::try_from(wait.as_micros().div_ceil(1_000)).unwrap_or(u64::MAX));
-    ApiError { code: error::QUOTA_EXCEEDED, detail, retry_after_ms }
+    Err(refusal::storage((used, limit)))
 }
 
 fn check_active(tenant: &str, row: &TenantRow) -> Result<()> {

@@ -1,12 +1,14 @@
 //! Removes the data of deleted tenants, with the commands that the tenant could have sent itself.
 //!
-//! The leader of shard 0 does it, and keeps no state: whoever leads next finds what is left.
+//! The leader of shard 0 does it, and keeps no state: whoever leads next finds what is left. In a world, every
+//! region removes its own data, and none ends the deletion before all have.
 
 use std::{collections::BTreeSet, ops::Range, time::Duration};
 
 use api::Result;
 use consensus::Group;
 use futures_util::future::try_join_all;
+use ids::Timestamp;
 use machine::{
     Command, Key, MemoryUpdate, Read, Row, ScheduleUpdate, TenantStatus, TenantUpdate, tenant_ranges,
     tenant_rows,
@@ -14,7 +16,7 @@ use machine::{
 use tokio::time::sleep;
 
 use super::{POLL, Quotas};
-use crate::errors;
+use crate::{errors, world};
 
 /// Number of things that are removed at the same time, so that the other work of a shard goes on.
 const PAGE: usize = 32;
@@ -33,7 +35,7 @@ impl Quotas {
             rows.retain(|(_, row)| row.status == TenantStatus::Deleting);
             for (tenant, row) in rows {
                 let may_end = catalog.now().is_none_or(|now| now.since(row.since) >= DURATION_MIN);
-                if let Err(error) = self.continue_deletion(&tenant, may_end).await {
+                if let Err(error) = self.continue_deletion(&tenant, row.since, may_end).await {
                     tracing::debug!(tenant, %error, "the deletion of a tenant was interrupted; retrying");
                 }
             }
@@ -41,7 +43,7 @@ impl Quotas {
     }
 
     /// Asks for the removal of all that a tenant has, or ends its deletion if that is nothing.
-    async fn continue_deletion(&self, tenant: &str, may_end: bool) -> Result<()> {
+    async fn continue_deletion(&self, tenant: &str, since: Timestamp, may_end: bool) -> Result<()> {
         let mut is_empty = true;
         for group in self.shards.node().groups().values() {
             self.shards.read(group).await?;
@@ -49,16 +51,19 @@ impl Quotas {
                 is_empty &= !self.remove(group, tenant, keys).await?;
             }
         }
-        if !is_empty || !may_end || !self.is_deleting(tenant).await? {
+        if !is_empty || !may_end {
+            return Ok(());
+        }
+        if !world::report_cleared(&self.shards, tenant, since).await? || !self.is_deleting(tenant).await? {
             return Ok(());
         }
         // The budget goes last, because its removal would have resumed the sessions that it has paused.
         let last = [
             Command::LimitTenant { tenant: tenant.into(), budget: None },
             Command::ClearCache { tenant: Some(tenant.into()) },
+            Command::Tenant { tenant: tenant.into(), update: TenantUpdate::SetStatus(TenantStatus::Deleted) },
         ];
         self.propose_in_turn(self.catalog()?, last.into()).await?;
-        self.update(tenant, TenantUpdate::SetStatus(TenantStatus::Deleted)).await?;
         tracing::info!(tenant, "deleted a tenant");
         Ok(())
     }

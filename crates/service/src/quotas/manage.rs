@@ -12,7 +12,7 @@ use futures_util::future::try_join_all;
 use ids::SessionId;
 use machine::{
     Command, Key, Month, OnExceeded, Quota, QuotaLimits, Read as _, TenantBudget, TenantStatus, TenantUpdate,
-    limits::NAME_BYTES_MAX, tenant_budget, tenant_rows, tenants_with_tally,
+    limits::NAME_BYTES_MAX, tenant_rows, tenants_with_tally,
 };
 
 use super::{
@@ -20,7 +20,7 @@ use super::{
     admit::{count_workers, stored_mib},
     is_tallied, needs_tallies,
 };
-use crate::{budgets::Tenants, errors};
+use crate::{budgets::Tenants, errors, world};
 
 /// Number of tenants that metrics name.
 const MEASURED_TENANTS_MAX: usize = 200;
@@ -45,7 +45,9 @@ impl Quotas {
             let row = self.tenant(&tenant)?;
             let mut quotas = self.tallied_uses(&tenant, &row.limits)?;
             let (used, limit) = (Some(count_workers(&workers, &tenant)), row.limits.get(Quota::Workers));
-            quotas.push(QuotaUse { quota: Quota::Workers.name().into(), used, limit, resets_at: None });
+            let quota = Quota::Workers.name().into();
+            quotas.push(QuotaUse { quota, used, used_elsewhere: None, limit, resets_at: None });
+            self.add_other_regions(&tenant, &mut quotas);
             quotas.extend(
                 self.budgets.local(Tenants::One(&tenant))?.iter().flat_map(|of| self.monthly_uses(of)),
             );
@@ -75,6 +77,7 @@ impl Quotas {
             if needs_tallies(&limits) && measured.len() < MEASURED_TENANTS_MAX {
                 let mut uses = self.tallied_uses(&tenant, &limits)?;
                 uses.retain(|quota| quota.limit.is_some());
+                self.add_other_regions(&tenant, &mut uses);
                 measured.push((tenant, uses));
             }
         }
@@ -118,6 +121,7 @@ impl Quotas {
         let uses = uses.map(|(quota, used, resets_at)| QuotaUse {
             quota: quota.name().into(),
             used,
+            used_elsewhere: None,
             limit: limits.get(quota),
             resets_at,
         });
@@ -126,13 +130,15 @@ impl Quotas {
 
     fn monthly_uses(&self, balance: &TenantBalance) -> [QuotaUse; 2] {
         let end = Month::containing(self.shards.node().clock().wall()).end();
+        let (spent, elsewhere) = (balance.spent, balance.spent_elsewhere);
         [
-            (TOKENS, balance.spent.tokens, balance.tokens),
-            (COST, balance.spent.cost_microusd, balance.cost_microusd),
+            (TOKENS, spent.tokens, elsewhere.map(|of| of.tokens), balance.tokens),
+            (COST, spent.cost_microusd, elsewhere.map(|of| of.cost_microusd), balance.cost_microusd),
         ]
-        .map(|(quota, used, limit)| QuotaUse {
+        .map(|(quota, used, used_elsewhere, limit)| QuotaUse {
             quota: quota.into(),
             used: Some(used),
+            used_elsewhere,
             limit,
             resets_at: Some(end.to_string()),
         })
@@ -148,11 +154,13 @@ impl Quotas {
         let QuotaChanges { limits, tokens, cost_microusd } = changes;
         if tokens.is_some() || cost_microusd.is_some() {
             let none = TenantBudget { cost_microusd: 0, tokens: 0, on_exceeded: OnExceeded::Pause };
-            let mut budget = self.budget(tenant)?.unwrap_or(none);
-            budget.tokens = tokens.unwrap_or(budget.tokens);
-            budget.cost_microusd = cost_microusd.unwrap_or(budget.cost_microusd);
-            let has_limit = budget.tokens > 0 || budget.cost_microusd > 0;
-            self.budgets.set(tenant.into(), has_limit.then_some(budget)).await?;
+            let after = |before: Option<TenantBudget>| {
+                let mut budget = before.unwrap_or(none);
+                budget.tokens = tokens.unwrap_or(budget.tokens);
+                budget.cost_microusd = cost_microusd.unwrap_or(budget.cost_microusd);
+                Ok((budget.tokens > 0 || budget.cost_microusd > 0).then_some(budget))
+            };
+            self.budgets.update(tenant, after).await?;
         }
         if limits.is_empty() {
             return Ok(());
@@ -193,17 +201,10 @@ impl Quotas {
         self.shards.read(self.catalog()?).await
     }
 
-    fn budget(&self, tenant: &str) -> Result<Option<TenantBudget>> {
-        let view = self.catalog()?.latest();
-        let budget = tenant_budget(&view, tenant);
-        view.check().map(|()| budget).map_err(errors::storage)
-    }
-
     /// Updates a tenant, and returns once this node acts on that.
-    pub(super) async fn update(&self, tenant: &str, update: TenantUpdate) -> Result<()> {
-        let catalog = self.catalog()?;
-        self.shards.propose(catalog, Command::Tenant { tenant: tenant.into(), update }).await?;
-        self.shards.read(catalog).await?;
+    async fn update(&self, tenant: &str, update: TenantUpdate) -> Result<()> {
+        let command = Command::Tenant { tenant: tenant.into(), update };
+        world::change(&self.shards, || Ok(command.clone())).await?;
         self.look_for_rows();
         Ok(())
     }

@@ -2,15 +2,17 @@
 //!
 //! Every node has a replica of every shard, so it adds up their tallies without asking another one. To that it adds
 //! what it has admitted itself and not committed yet. It does not know that of other nodes, and that is how far a quota
-//! can be exceeded.
+//! can be exceeded. In a world, a request also needs room in its region's shares of the quotas.
 //!
-//! - **Invariant:** a refusal reads only this node's rows and commits nothing, so it costs other tenants no log entry.
+//! - **Invariant:** a refusal commits nothing, so it costs other tenants no log entry.
 //! - **Not here:** the monthly budgets, which the engine enforces.
 
 mod admit;
 mod bucket;
 mod deletion;
 mod manage;
+mod refusal;
+mod shared;
 
 use std::{
     sync::{
@@ -73,6 +75,7 @@ impl Quotas {
 
     /// Completes the tallies of the shards that this node leads, and deletes tenants, until the node stops.
     pub async fn run(self: Arc<Self>, mut stopping: watch::Receiver<bool>) {
+        self.workers.shares().install(&self);
         tokio::select! {
             () = self.keep_tallies() => {}
             () = self.keep_deleting() => {}
@@ -121,7 +124,8 @@ impl Quotas {
 
     /// A tenant as this node has it, with the defaults among its limits.
     fn tenant(&self, tenant: &str) -> Result<TenantRow> {
-        if !self.has_rows.load(Ordering::Relaxed) {
+        // What another region has acknowledged must hold here at once, and not only after the next poll.
+        if !self.has_rows.load(Ordering::Relaxed) && self.shards.mesh().is_none() {
             return Ok(TenantRow { limits: self.defaults, ..TenantRow::default() });
         }
         let view = self.catalog()?.latest();

@@ -1,12 +1,14 @@
 //! Schedules: what starts sessions at certain times.
 //!
 //! A schedule and its sessions are in one shard, so that a slot and the session that it starts are one command. Only a
-//! session with a lock is in the shard of that lock. It is started first, under an idempotency key for its slot.
+//! session with a lock is in the region and the shard of that lock. It is started first, under an idempotency key for
+//! its slot.
 
 mod cron;
+mod elsewhere;
 mod firing;
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use api::{
     ApiError, Result, Text, error,
@@ -41,13 +43,21 @@ const MISSED_US: u64 = 60_000_000;
 pub struct Schedules {
     shards: Shards,
     starts: Arc<Starts>,
+    /// The tenants that are kept within other regions.
+    excluded: BTreeSet<String>,
 }
 
 impl Schedules {
     /// Creates the service. No session starts unless [`Self::run`] is running.
     #[must_use]
     pub fn new(shards: Shards, starts: Arc<Starts>) -> Self {
-        Self { shards, starts }
+        Self { shards, starts, excluded: BTreeSet::new() }
+    }
+
+    /// Starts no sessions for these tenants, which are kept within other regions.
+    #[must_use]
+    pub fn excluding(self, excluded: BTreeSet<String>) -> Self {
+        Self { excluded, ..self }
     }
 
     /// The tenant's schedules, by name. A page begins after the schedule `after`.
@@ -60,6 +70,7 @@ impl Schedules {
                 _ => None,
             })
             .await?;
+        self.shards.until_all_copied().await?;
         Ok(SchedulePage { schedules, next_cursor, missing_regions: Vec::new() })
     }
 
@@ -67,7 +78,9 @@ impl Schedules {
     pub async fn schedule(&self, tenant: &str, name: &str) -> Result<ScheduleInfo> {
         let group = self.group_of_schedule(tenant, name)?;
         self.shards.read(group).await?;
-        Ok(describe(name.to_owned(), find(group, tenant, name)?))
+        let found = find(group, tenant, name);
+        self.shards.until_copied(group).await?;
+        Ok(describe(name.to_owned(), found?))
     }
 
     /// Creates or replaces a schedule.
@@ -94,7 +107,9 @@ impl Schedules {
             .inputs
             .complete_payload(start.input)
             .map_err(|error| ApiError::invalid(error.to_string()))?;
-        self.starts.store.check_durability(schedule.durability.unwrap_or(declared.durability))?;
+        self.starts
+            .store
+            .check_durability(schedule.durability.or(declared.durability).unwrap_or_default())?;
         self.starts.capacity.bounded(schedule.limits)?;
         check_budget(schedule.limits, &definition)?;
         self.update_schedule(tenant, name, ScheduleUpdate::Set { schedule: Box::new(schedule), next })
@@ -127,11 +142,13 @@ impl Schedules {
     ) -> Result<SessionId> {
         let group = self.group_of_schedule(tenant, name)?;
         self.shards.read(group).await?;
-        let (_, _, mut start) = self.start_of(tenant, &find(group, tenant, name)?.schedule).await?;
-        start.labels.extend(LABELS.map(str::to_owned).into_iter().zip([name, "manual"].map(str::to_owned)));
-        start.idempotency_key = key.map(|key| format!("schedule/{:032x}", hash(&[name, "manual", key])));
-        start.starter = starter;
-        Ok(Box::pin(self.starts.start_and_wait(tenant, start, 0, |_| ())).await?.id)
+        let mut schedule = find(group, tenant, name)?.schedule;
+        schedule
+            .labels
+            .extend(LABELS.map(str::to_owned).into_iter().zip([name, "manual"].map(str::to_owned)));
+        schedule.starter = starter.as_deref().map(str::to_owned);
+        let key = key.map(|key| format!("schedule/{:032x}", hash(&[name, "manual", key])));
+        Box::pin(self.start_anywhere(tenant, schedule, key)).await
     }
 
     /// Deletes a schedule, if it exists. The sessions that it has started remain.
@@ -190,46 +207,45 @@ impl Schedules {
         (schedule, slot): (&Schedule, Timestamp),
         command: impl FnOnce(SlotAction) -> Command,
     ) -> Result<bool> {
+        if self.excluded.contains(tenant) {
+            let detail =
+                "the tenant is kept within other regions: delete the schedule here, and set it again";
+            return Err(ApiError::new(error::WRONG_REGION, detail));
+        }
         let (release, definition, mut start) = self.start_of(tenant, schedule).await?;
         let values = [name.to_owned(), slot.to_string()];
-        start.labels.extend(LABELS.map(str::to_owned).into_iter().zip(values));
+        let labels: Vec<_> = LABELS.map(str::to_owned).into_iter().zip(values).collect();
+        start.labels.extend(labels.iter().cloned());
         let begin = self.starts.declared_begin(&definition, &mut start).await?.unwrap_or_default();
-        if !begin.lock_key().is_empty() {
-            start.idempotency_key = Some(format!("schedule/{:032x}", hash(&[name, &slot.to_string()])));
-            let session = Box::pin(self.start_locked(group, (tenant, name), start)).await?;
+        // The shard only sees whether a session of its own overlaps.
+        let has_lock = !begin.lock_key().is_empty();
+        let previous = find(group, tenant, name)?.session.filter(|_| !schedule.overlap);
+        if let Some(previous) = previous.filter(|id| has_lock || self.shards.group_of(*id).is_err())
+            && self.is_running(previous).await?
+        {
+            return self.shards.propose(group, command(SlotAction::Record(None))).await.map(|_| false);
+        }
+        if has_lock {
+            let key = format!("schedule/{:032x}", hash(&[name, &slot.to_string()]));
+            let schedule =
+                Schedule { labels: [schedule.labels.clone(), labels].concat(), ..schedule.clone() };
+            let session = Box::pin(self.start_anywhere(tenant, schedule, Some(key))).await?;
             // The start has counted the session.
-            return self.shards.propose(group, command(SlotAction::Record(session))).await.map(|_| false);
+            return self
+                .shards
+                .propose(group, command(SlotAction::Record(Some(session))))
+                .await
+                .map(|_| false);
         }
         let region = self.shards.node().identity().region;
         let id = SessionId::mint(region, group.shard(), self.shards.node().clock().wall(), rand::random());
         // Only the log can tell of them: nobody waits for a response.
         self.starts.workflows.roles.check(&definition);
         let prepared = self.starts.prepare(tenant, id, (release, &definition), Some(&begin), &mut start)?;
-        let _reservation = self.starts.admit(tenant, prepared.durability)?;
+        let _reservation = self.starts.admit(tenant, prepared.durability).await?;
         let command = command(SlotAction::Start(Box::new(prepared)));
         let outcome = self.starts.propose_start(group, definition, command).await?;
         Ok(matches!(outcome, Outcome::Started { created: true, .. }))
-    }
-
-    /// Starts a session in the shard of its lock. Returns `None` if it must not overlap with the previous one.
-    async fn start_locked(
-        &self,
-        group: &Group,
-        (tenant, name): (&str, &str),
-        start: Start,
-    ) -> Result<Option<SessionId>> {
-        let row = find(group, tenant, name)?;
-        if let Some(previous) = row.session.filter(|_| !row.schedule.overlap) {
-            let other = self.shards.group(previous.shard())?;
-            self.shards.read(other).await?;
-            let view = other.latest();
-            let is_running = view.session(previous).is_some_and(|session| !session.status.is_ended());
-            view.check().map_err(errors::storage)?;
-            if is_running {
-                return Ok(None);
-            }
-        }
-        Ok(Some(self.starts.start_and_wait(tenant, start, 0, |_| ()).await?.id))
     }
 
     /// The workflow of a schedule, and the request that starts one of its sessions.

@@ -10,10 +10,8 @@ use ids::{SessionId, Timestamp};
 use machine::{Command, Durability, Read as _};
 
 use super::SessionStore;
-use crate::errors;
+use crate::{errors, shards::in_time};
 
-/// How long a request waits for another cluster.
-const COPY_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a list waits for another cluster: one session that waits must not hold up all others.
 const LIST_TIMEOUT: Duration = Duration::from_secs(1);
 /// The durability that responses report for a `geo` session that did not wait for another cluster.
@@ -39,14 +37,23 @@ impl SessionStore {
         try_join_all(set).await.map(drop)
     }
 
+    /// The durability of a new session, given what its start or its workflow asks for.
+    pub(crate) fn durability(&self, asked: Option<Durability>) -> Durability {
+        asked.unwrap_or_else(|| if self.is_protected() { Durability::Geo } else { Durability::Local })
+    }
+
+    /// Shards reach a feature level together, so the first one stands for all.
+    fn is_protected(&self) -> bool {
+        self.shards.node().groups().values().next().is_some_and(Group::is_protected)
+    }
+
     /// Refuses to start a session that could not go on once a cluster is lost.
     pub(crate) fn check_durability(&self, durability: Durability) -> Result<()> {
-        if durability == Durability::Local || self.has_geo || self.shards.node().is_degraded() {
+        let is_possible = || self.has_geo || self.is_protected() || self.shards.node().is_degraded();
+        if durability == Durability::Local || is_possible() {
             return Ok(());
         }
-        let detail =
-            "durability: `geo` needs three clusters with the same sessions, and a witness: see [partner]";
-        Err(ApiError::new(error::CONFLICT, detail))
+        Err(ApiError::new(error::CONFLICT, "durability: `geo` needs a standby and a witness: see [partner]"))
     }
 
     /// Whether another cluster confirms the last change of a session in time for a list.
@@ -64,27 +71,22 @@ impl SessionStore {
             return Ok(Copied::Confirmed);
         }
         let view = group.latest();
-        let row = view.session(id).filter(|row| row.durability == Durability::Geo);
+        let row = view.session(id);
         view.check().map_err(errors::storage)?;
         drop(view);
         match row {
-            Some(row) => until_copied(group, row.updated_at).await,
-            None => Ok(Copied::Confirmed),
+            Some(row) => in_time(group.until_durable(row.durability, row.updated_at)).await,
+            // It has just been removed.
+            None => self.shards.until_copied(group).await.map(|()| Copied::Confirmed),
         }
     }
 
     /// Waits until another cluster has all that this node knows of a shard. Call it before a refusal that names a
     /// session.
     pub(crate) async fn until_all_durable(&self, group: &Group) -> Result<()> {
-        if self.has_geo { until_copied(group, Timestamp(u64::MAX)).await.map(drop) } else { Ok(()) }
+        if self.has_geo || group.is_protected() {
+            in_time(group.until_copied(Timestamp(u64::MAX))).await?;
+        }
+        Ok(())
     }
-}
-
-async fn until_copied(group: &Group, until: Timestamp) -> Result<Copied> {
-    let detail = match tokio::time::timeout(COPY_TIMEOUT, group.until_copied(until)).await {
-        Ok(copied) if copied.may_proceed() => return Ok(copied),
-        Ok(_) => "this cluster may have been replaced as the owner of the sessions",
-        Err(_) => "no other cluster has confirmed the latest state: see `orchestra standby status`",
-    };
-    Err(ApiError::new(error::NOT_COPIED, detail))
 }

@@ -25,7 +25,7 @@ pub(crate) const STEPS_MAX: usize = 1_000;
 #[derive(Debug, Clone)]
 pub struct SessionStore {
     pub(crate) shards: Shards,
-    /// Whether sessions can survive the loss of any cluster.
+    /// Whether three clusters and a witness hold the sessions, which allows `geo` at every feature level.
     pub(crate) has_geo: bool,
 }
 

@@ -5,9 +5,10 @@
 use api::Result;
 use consensus::Group;
 use ids::SessionId;
-use machine::{Command, Key, Read, hash};
+use machine::{Command, Key, Name, Read, hash};
 
 use super::SessionStore;
+use crate::names::named;
 
 /// A request about a session: its tenant, the client's idempotency key, if any, and the parts to fingerprint.
 pub(crate) struct Request<'a> {
@@ -35,6 +36,17 @@ impl SessionStore {
         request: &Request<'_>,
         command: Command,
     ) -> Result<()> {
+        self.propose_once_with(group, id, request, (None, command)).await
+    }
+
+    /// Like [`Self::propose_once`], for a command that may take a lock, which the region has to hold.
+    pub(crate) async fn propose_once_with(
+        &self,
+        group: &Group,
+        id: SessionId,
+        request: &Request<'_>,
+        (lock, command): (Option<Name>, Command),
+    ) -> Result<()> {
         let command = match request.key {
             Some(key) => {
                 let (key, fingerprint) = parts(request.tenant, key, request.parts);
@@ -44,7 +56,7 @@ impl SessionStore {
             None if !matches!(command, Command::Signal { .. }) => command.once(id, rand::random(), 0),
             None => command,
         };
-        let result = self.shards.propose(group, command).await.map(|_| ());
+        let result = self.shards.propose(group, named(lock, command)).await.map(|_| ());
         self.until_durable(id).await?;
         result
     }

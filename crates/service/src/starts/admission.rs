@@ -8,21 +8,21 @@ use crate::quotas::Reservation;
 
 impl Starts {
     /// Reserves room for the session of a start. A repeated start needs none, as its session exists.
-    pub(super) fn admit_start(
+    pub(super) async fn admit_start(
         &self,
         tenant: &str,
         start: &Start,
         durability: Durability,
     ) -> Result<Option<Reservation>> {
-        match self.admit(tenant, durability) {
+        match self.admit(tenant, durability).await {
             Err(refused) if !self.is_retry(tenant, start) => Err(refused),
             admitted => Ok(admitted.ok()),
         }
     }
 
     /// Reserves room for a new session within the quotas of its tenant and the capacity of the node.
-    pub(crate) fn admit(&self, tenant: &str, durability: Durability) -> Result<Reservation> {
-        let reservation = self.quotas.admit_session(tenant)?;
+    pub(crate) async fn admit(&self, tenant: &str, durability: Durability) -> Result<Reservation> {
+        let reservation = self.quotas.admit_session(tenant).await?;
         self.capacity.admit(self.shards.node())?;
         self.store.check_durability(durability)?;
         Ok(reservation)

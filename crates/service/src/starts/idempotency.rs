@@ -18,7 +18,7 @@ use offload::offload;
 use workflow::payload::Payload;
 
 use super::{Start, Starts, fingerprint};
-use crate::{errors, workflows::WorkflowRef};
+use crate::{errors, names::named, workflows::WorkflowRef};
 
 /// The row of a start's key in a shard: that of its session, or a claim that names a session of another shard.
 fn key_row(group: &Group, tenant: &str, start: &Start) -> Result<Option<IdempotencyRow>> {
@@ -44,20 +44,29 @@ fn removed(id: SessionId) -> ApiError {
 
 impl Starts {
     /// Proposes a start. Returns its session, and false if an earlier request has created that.
+    ///
+    /// `no_room` is why this region has not admitted it, if it has not.
     pub(super) async fn start_once(
         &self,
         tenant: &str,
         start: &mut Start,
         definition: Arc<Definition>,
-        prepared: Arc<StartSession>,
+        (prepared, no_room): (Arc<StartSession>, Option<ApiError>),
     ) -> Result<(SessionId, bool)> {
         let (id, input) = (prepared.session, prepared.input.clone());
         let group = self.shards.group(id.shard())?;
         let proposed = async {
+            if let Some(refusal) = no_room {
+                return Err(Box::pin(self.unless_lock_elsewhere(start, &prepared, refusal)).await);
+            }
+            let lock = match self.shards.mesh() {
+                Some(_) => Box::pin(self.claim_names(start, &prepared)).await?,
+                None => None,
+            };
             if let Some(key) = &start.idempotency_key {
                 Box::pin(self.claim_key(tenant, key, id)).await?;
             }
-            self.propose_start(group, definition, Command::StartSession(prepared)).await
+            self.propose_start(group, definition, named(lock, Command::StartSession(prepared))).await
         };
         match proposed.await {
             Ok(Outcome::Started { session, created: false })
@@ -133,13 +142,15 @@ impl Starts {
         Err(refused)
     }
 
-    /// What a start's key has started, as far as this node's replicas tell.
+    /// What a start's key has started, as far as this node's replicas tell. Refuses a start that has been sent on.
     pub(super) fn used_key(&self, tenant: &str, start: &Start) -> Result<Option<IdempotencyRow>> {
         for group in self.shards.node().groups().values().filter(|_| start.idempotency_key.is_some()) {
-            if let Some(row) =
-                key_row(group, tenant, start)?.filter(|row| row.session.shard() == group.shard())
-            {
-                return Ok(Some(row));
+            match key_row(group, tenant, start)? {
+                Some(row) if row.session.region() != self.names.region() => {
+                    return Err(self.sent_on(tenant, start, row.session.region()));
+                }
+                Some(row) if row.session.shard() == group.shard() => return Ok(Some(row)),
+                _ => {}
             }
         }
         Ok(None)
@@ -150,6 +161,16 @@ impl Starts {
         self.shards.shard_of(hash(&[tenant, key]))
     }
 
+    /// The shard in which the key of a start is claimed, if another region has to have that too.
+    pub(super) fn claiming_shard(&self, tenant: &str, start: &Start, session: SessionId) -> Option<&Group> {
+        let key = start.idempotency_key.as_ref()?;
+        let group = self.shards.group(session.shard()).ok().filter(|group| group.is_protected())?;
+        self.shards
+            .group(self.shard_of_key(tenant, key))
+            .ok()
+            .filter(|of_key| of_key.shard() != group.shard())
+    }
+
     /// Claims the key of a start that will have this id. Refuses it if the first claim was for another shard.
     async fn claim_key(&self, tenant: &str, key: &str, id: SessionId) -> Result<()> {
         let home = self.shards.group(self.shard_of_key(tenant, key))?;
@@ -158,7 +179,9 @@ impl Starts {
         }
         let claim = Command::ClaimKey { tenant: tenant.into(), key: key.into(), session: id };
         match self.shards.propose(home, claim).await? {
-            Outcome::Started { session, .. } if session.shard() != id.shard() => {
+            Outcome::Started { session, .. }
+                if (session.region(), session.shard()) != (id.region(), id.shard()) =>
+            {
                 Err(Refusal::KeyReused(session).into())
             }
             _ => Ok(()),
@@ -168,8 +191,10 @@ impl Starts {
     /// What a start's key has started, after a shard has refused it.
     async fn refused_key(&self, tenant: &str, key: &str, start: &Start) -> Result<IdempotencyRow> {
         let home = self.shards.group(self.shard_of_key(tenant, key))?;
-        if let Some(claim) = key_row(home, tenant, start)? {
-            self.shards.read(self.shards.group_of(claim.session)?).await?;
+        if let Some(group) =
+            key_row(home, tenant, start)?.and_then(|claim| self.shards.group_of(claim.session).ok())
+        {
+            self.shards.read(group).await?;
         }
         self.used_key(tenant, start)?.ok_or_else(|| {
             let detail = "the idempotency key has been sent with another lock, by a start that is under way or was \

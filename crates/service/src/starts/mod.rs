@@ -1,7 +1,7 @@
 //! Starting sessions, and waiting for their end.
 //!
-//! A start gets a shard (`shard_choice.rs`), passes the rules of regions (`region.rs`), is admitted (`admission.rs`),
-//! and is proposed so that it takes effect once (`idempotency.rs`).
+//! A start gets a shard (`shard_choice.rs`), is admitted (`admission.rs`), claims its names for the region
+//! (`region.rs`), and is proposed so that it takes effect once (`idempotency.rs`).
 //!
 //! It ends here as a command, which `consensus/src/group/batcher.rs` puts into a log entry.
 
@@ -22,8 +22,9 @@ use std::sync::Arc;
 use api::{ApiError, Result};
 use consensus::Group;
 use engine::StepGate;
+use futures_util::future::try_join;
 use ids::{SessionId, TRACE_LABEL};
-use machine::{Command, Definition, Outcome, Read as _, Refusal, StartSession, limits};
+use machine::{Command, Definition, Durability, Outcome, Read as _, Refusal, StartSession, limits};
 use offload::offload;
 use prometheus_client::metrics::counter::Counter;
 use tokio::sync::watch;
@@ -38,6 +39,7 @@ use crate::{
     approvals::approvers,
     capacity::Capacity,
     large_values::{LargeValues, check_size},
+    names::Names,
     quotas::Quotas,
     session_store::SessionStore,
     shards::Shards,
@@ -48,6 +50,8 @@ use crate::{
 /// Starts the tenants' sessions. Starts that wait are woken by the tasks of [`Self::watch_ended`].
 pub struct Starts {
     pub(crate) shards: Shards,
+    /// Finds the regions of locks, conversations, namespaces and idempotency keys.
+    pub names: Names,
     pub(crate) store: SessionStore,
     pub(crate) workflows: Arc<Workflows>,
     pub(crate) capacity: Arc<Capacity>,
@@ -74,7 +78,10 @@ impl Starts {
         on_commit: impl FnOnce(SessionId),
     ) -> Result<Started> {
         let permit = (wait_ms > 0).then(|| self.wait_limit.acquire(tenant)).transpose()?;
-        let committed = self.start(tenant, &mut start).await?;
+        let committed = match self.start(tenant, &mut start).await {
+            Ok(committed) => committed,
+            Err(refusal) => return Err(Box::pin(self.unless_key_elsewhere(tenant, &start, refusal)).await),
+        };
         // The request may hold the source of a workflow, and the wait may take an hour.
         drop(start);
         on_commit(committed.id);
@@ -104,16 +111,27 @@ impl Starts {
         let choice = self.choose_shard(tenant, start, declared.as_ref())?;
         check_budget(start.limits, &definition)?;
         if start.is_outside_home_region {
-            Box::pin(self.check_region(tenant, start, &definition, choice)).await?;
+            Box::pin(self.check_home(tenant, start, &definition, choice)).await?;
         }
         let prepared = offload(start.input.unparsed_len(), || {
             self.prepare(tenant, choice.id, (workflow, &definition), declared.as_ref(), start).map(Arc::new)
         })?;
         check_size("the input", prepared.input.len())?;
-        let reservation = self.admit_start(tenant, start, prepared.durability)?;
-        let (session, created) = self.start_once(tenant, start, definition, prepared).await?;
+        let durability = prepared.durability;
+        let (reservation, refusal) = match self.admit_start(tenant, start, durability).await {
+            Ok(reservation) => (reservation, None),
+            Err(refusal) => (None, Some(refusal)),
+        };
+        let (session, created) = self.start_once(tenant, start, definition, (prepared, refusal)).await?;
         drop(reservation);
-        self.committed(session, created, warnings).await
+        let Some(key) = self.claiming_shard(tenant, start, session).filter(|_| durability == Durability::Geo)
+        else {
+            return self.committed(session, created, warnings).await;
+        };
+        // Without the claim, a standby could start a second session for the key in another shard.
+        let both =
+            Box::pin(try_join(self.committed(session, created, warnings), self.shards.until_copied(key)));
+        Ok(both.await?.0)
     }
 
     /// Builds the command that starts a session. Takes the input out of `start`.
@@ -148,7 +166,7 @@ impl Starts {
             version: workflow.version,
             definition: definition.hash,
             limits: self.capacity.bounded(start.limits)?,
-            durability: start.durability.unwrap_or(declared.durability),
+            durability: self.store.durability(start.durability.or(declared.durability)),
             idempotency: self.idempotency(id, definition, &input, start)?,
             input,
             labels,

@@ -16,8 +16,8 @@ const LOCAL_WAITING_MAX: usize = 256;
 pub(super) struct ShardChoice {
     /// The id of the session, which names its shard.
     pub(super) id: SessionId,
-    /// Whether the session is new, and takes a lock that its workflow declares.
-    pub(super) takes_declared_lock: bool,
+    /// Whether the session is new, and takes a lock.
+    pub(super) takes_lock: bool,
 }
 
 impl Starts {
@@ -33,7 +33,7 @@ impl Starts {
         // The lock does not lead to the session of a repeated id if the workflow has changed since.
         let is_known = start.id.is_some_and(|id| self.store.row_of(id).is_some());
         let id = self.choose_id(tenant, start, if is_known && has_declared_lock { "" } else { lock })?;
-        Ok(ShardChoice { id, takes_declared_lock: has_declared_lock && !is_known })
+        Ok(ShardChoice { id, takes_lock: !lock.is_empty() && !is_known })
     }
 
     /// The id that a start has chosen, or a new one in the shard of its lock or its key.

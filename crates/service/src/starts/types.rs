@@ -31,7 +31,7 @@ pub struct Start {
     pub durability: Option<Durability>,
     /// The client's trace context.
     pub trace: Option<TraceContext>,
-    /// Whether a router has said that agent memory is at home in another region.
+    /// Whether a router has said that this is not `home`, which matters only while all names live there.
     pub is_outside_home_region: bool,
     /// Who starts it, if the node authenticates its clients.
     pub starter: Option<Arc<str>>,

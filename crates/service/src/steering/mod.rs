@@ -7,13 +7,14 @@ use std::{sync::Arc, time::Duration};
 
 use api::Result;
 use ids::SessionId;
-use machine::{Command, Durability, Read as _, hash};
+use machine::{Command, Durability, Name, Read as _, SessionStatus, hash};
 use offload::offload;
 use workflow::payload::Payload;
 
 use crate::{
     capacity::Capacity,
     large_values::check_size,
+    names::Names,
     quotas::Quotas,
     session_store::{Request, SessionStore, fingerprint},
     shards::Shards,
@@ -30,9 +31,18 @@ pub struct Steering {
     pub(crate) workflows: Arc<Workflows>,
     pub(crate) capacity: Arc<Capacity>,
     pub(crate) quotas: Arc<Quotas>,
+    pub(crate) names: Names,
 }
 
 impl Steering {
+    /// Brings the lock of a failed session back to this region, before the session goes on and takes it again.
+    async fn take_lock(&self, tenant: &str, id: SessionId, request: &Request<'_>) -> Result<Option<Name>> {
+        let group = self.shards.group_of(id)?;
+        let is_repeated = request.was_applied(&group.latest(), id);
+        let row = self.store.row_of(id).filter(|row| row.status == SessionStatus::Failed && !is_repeated);
+        Box::pin(self.names.take_lock(tenant, row.as_ref().and_then(|row| row.admission.lock.as_ref()))).await
+    }
+
     /// Sends a signal to a session.
     pub async fn signal(
         &self,

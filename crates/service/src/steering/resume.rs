@@ -57,14 +57,17 @@ impl Steering {
                 self.shards
                     .check_level(group, Feature::RaisedRetries.level(), "resuming a failed session needs")
                     .await?;
-                _reservation = Some(self.quotas.admit_session(tenant)?);
+                _reservation = Some(self.quotas.admit_session(tenant).await?);
             }
         }
         // A decision that has no number is meant for the pause of now, even if its command is delayed.
         let pause = pause.map(Seq).or(present);
         let resume = Resume { session: id, pause, raise, by: tenant.into() };
-        let Err(refused) =
-            self.store.propose_once(group, id, &request, Command::Resume(Box::new(resume))).await
+        let lock = if has_failed { self.take_lock(tenant, id, &request).await? } else { None };
+        let Err(refused) = self
+            .store
+            .propose_once_with(group, id, &request, (lock, Command::Resume(Box::new(resume))))
+            .await
         else {
             return Ok(());
         };

@@ -28,7 +28,7 @@ impl Steering {
         let group = self.store.check_owner(tenant, id).await?;
         // Otherwise the request is a repetition or a mistake, and adds no running session.
         let has_failed = self.store.row_of(id).is_some_and(|row| row.status == SessionStatus::Failed);
-        let _reservation = has_failed.then(|| self.quotas.admit_session(tenant)).transpose()?;
+        let _reservation = if has_failed { Some(self.quotas.admit_session(tenant).await?) } else { None };
         let RetryRequest { workflow_source: source, latest } = retry;
         let is_plain = source.is_empty() && !latest;
         let parts = if is_plain { vec!["retry"] } else { vec!["correct", &source] };
@@ -46,7 +46,11 @@ impl Steering {
         };
         if is_plain {
             check(None)?;
-            return self.store.propose_once(group, id, &request, Command::Retry { session: id }).await;
+            let lock = self.take_lock(tenant, id, &request).await?;
+            return self
+                .store
+                .propose_once_with(group, id, &request, (lock, Command::Retry { session: id }))
+                .await;
         }
         if !source.is_empty() && latest {
             return Err(ApiError::invalid("expected at most one of `workflow_source` and `latest`"));
@@ -71,7 +75,8 @@ impl Steering {
         check(Some(&corrected))?;
         self.workflows.put(group, Arc::clone(&corrected)).await?;
         let correct = Command::Correct { session: id, definition: corrected.hash, version: release.version };
-        self.store.propose_once(group, id, &request, correct).await
+        let lock = self.take_lock(tenant, id, &request).await?;
+        self.store.propose_once_with(group, id, &request, (lock, correct)).await
     }
 }
 
@@ -87,7 +92,8 @@ fn check_retry(
         let (spent, limit, unit) = (reason.spent, reason.limit, reason.unit());
         let name = if reason.code == "cost" { "cost_usd" } else { &reason.code };
         let mut detail = format!(
-            "{spent} of {limit} {unit} would be spent: go on with `orchestra sessions resume {id} --raise {name}=AMOUNT`"
+            "{spent} of {limit} {unit} would be spent: go on with \
+             `orchestra sessions resume {id} --raise {name}=AMOUNT`"
         );
         if row.parent().is_some() {
             detail += "; if its parent still needs it, raise the limit in its workflow, and retry the parent with a \
@@ -101,7 +107,8 @@ fn check_retry(
     let failure = view.step(id, step).and_then(|row| row.failed).map_or(0, |seq| seq.0);
     let detail = format!(
         "step {} would start over and repeat completed effects under new keys, because its recovery began before \
-         feature level 5: fork the session from before the step's first failure, at the latest from before event {failure}",
+         feature level 5: fork the session from before the step's first failure, at the latest from before \
+         event {failure}",
         Values::new(view, id, definition).path(step)
     );
     Err(ApiError::new(error::CONFLICT, detail))

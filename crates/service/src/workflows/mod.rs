@@ -8,6 +8,7 @@ mod roles;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
+    time::Duration,
 };
 
 use api::{
@@ -24,7 +25,10 @@ use workflow::{Declared, SpecCache};
 
 pub use self::roles::misspelt_roles;
 use self::{graph::graph, roles::Roles};
-use crate::{errors, shards::Shards};
+use crate::{errors, shards::Shards, world};
+
+/// How long a start waits for a definition that is on its way from another region.
+const FETCH_WAIT: Duration = Duration::from_secs(3);
 
 /// A workflow, by name or in full.
 #[derive(Debug, Clone)]
@@ -84,6 +88,7 @@ impl Workflows {
                     None => {
                         // This replica may lag behind: catch up, then look again.
                         Box::pin(self.shards.read(group)).await?;
+                        Box::pin(until_fetched(group, tenant, name)).await?;
                         self.named_or_builtin(group, tenant, name)?
                     }
                 };
@@ -105,9 +110,13 @@ impl Workflows {
         let group = self.shards.group(ShardId(0))?;
         let of_roles = self.roles.check(&definition).unwrap_or_default();
         self.put(group, definition).await?;
+        if world::is_shared(&self.shards) {
+            // The other regions fetch the definition from this one, which may be lost before they do.
+            self.shards.until_copied(group).await?;
+        }
         let apply =
             Command::ApplyWorkflow { tenant: tenant.into(), name: name.clone(), definition: hash, revision };
-        self.shards.propose(group, apply).await?;
+        world::change(&self.shards, || Ok(apply.clone())).await?;
         // A start reads its own node's replica, and must not take the version that lacks a new approval.
         group.spread().await;
         let row = group.latest().get(&Key::Workflow(tenant.into(), name.clone()));
@@ -126,7 +135,7 @@ impl Workflows {
     ) -> Result<()> {
         let group = self.shards.group(ShardId(0))?;
         self.shards.read(group).await?;
-        let may_delete = named(group, tenant, &name)?.is_some()
+        let may_delete = applied_row(group, tenant, &name)?.is_some()
             || match revision {
                 None => false,
                 // A router repeats a deletion that has not reached every region.
@@ -147,7 +156,7 @@ impl Workflows {
             definition: WorkflowRow::DELETED,
             revision,
         };
-        self.shards.propose(group, delete).await?;
+        world::change(&self.shards, || Ok(delete.clone())).await?;
         group.spread().await;
         Ok(())
     }
@@ -194,6 +203,9 @@ impl Workflows {
     fn named_or_builtin(&self, group: &Group, tenant: &str, name: &str) -> Result<(u32, Arc<Definition>)> {
         if let Some(found) = named(group, tenant, name)? {
             return Ok(found);
+        }
+        if applied_row(group, tenant, name)?.is_some() {
+            return Err(not_fetched(name));
         }
         let source = workflow::builtin(name, group.latest().shard().machine_version).ok_or_else(|| {
             ApiError::new(error::UNKNOWN_WORKFLOW, format!("no workflow is named {name:?}"))
@@ -274,6 +286,7 @@ impl Workflows {
         view.check().map_err(errors::storage)?;
         let definition = match (stored, version) {
             (Some(definition), _) => definition,
+            (None, _) if chosen.is_some() => return Err(not_fetched(name)),
             (None, None) => self.named_or_builtin(group, tenant, name)?.1,
             (None, Some(version)) => {
                 return Err(ApiError::not_found(format!("version {version} of workflow {name:?}")));
@@ -321,4 +334,36 @@ fn named(group: &Group, tenant: &str, name: &str) -> Result<Option<(u32, Arc<Def
     };
     view.check().map_err(errors::storage)?;
     Ok(found)
+}
+
+/// The row of a workflow that is applied, whether or not its definition has arrived.
+fn applied_row(group: &Group, tenant: &str, name: &str) -> Result<Option<WorkflowRow>> {
+    let view = group.latest();
+    let row = match view.get(&Key::Workflow(tenant.into(), name.into())) {
+        Some(Row::Workflow(row)) if row.definition != WorkflowRow::DELETED => Some(*row),
+        _ => None,
+    };
+    view.check().map(|()| row).map_err(errors::storage)
+}
+
+/// Waits a moment if a workflow was applied in another region, and its definition has not arrived.
+async fn until_fetched(group: &Group, tenant: &str, name: &str) -> Result<()> {
+    let until = tokio::time::Instant::now() + FETCH_WAIT;
+    loop {
+        let position = group.standing().lineage.position;
+        if applied_row(group, tenant, name)?.is_none()
+            || named(group, tenant, name)?.is_some()
+            || tokio::time::timeout_at(until, group.until_beyond(position)).await.is_err()
+        {
+            return Ok(());
+        }
+    }
+}
+
+fn not_fetched(name: &str) -> ApiError {
+    let detail = format!(
+        "workflow {name:?} was applied in another region, and its source has not reached this one. Repeat the \
+         request, or apply the workflow again if that region is lost"
+    );
+    ApiError { retry_after_ms: Some(1_000), ..ApiError::new(error::UNAVAILABLE, detail) }
 }

@@ -39,6 +39,10 @@ pub enum Gauge {
     PartnersForeign,
     /// 1 if another cluster owns the sessions in the same epoch; unknown without standbys.
     RivalOwners,
+    /// 1 at an owner within 15 minutes of a takeover; unknown without standbys.
+    RecentTakeover,
+    /// Nodes that keep orphans; unknown without standbys.
+    NodesWithOrphans,
     /// The share in use of the fullest resource in `[capacity]`; unknown without limits.
     CapacityShare,
     /// The share in use of the fullest disk with a data directory.
@@ -69,7 +73,7 @@ pub enum Gauge {
 
 impl Gauge {
     /// All gauges.
-    pub const ALL: [Self; 30] = [
+    pub const ALL: [Self; 32] = [
         Self::QueueDepth,
         Self::Workers,
         Self::ProcessMemoryShare,
@@ -87,6 +91,8 @@ impl Gauge {
         Self::StandbysDiverged,
         Self::PartnersForeign,
         Self::RivalOwners,
+        Self::RecentTakeover,
+        Self::NodesWithOrphans,
         Self::CapacityShare,
         Self::DiskShare,
         Self::OpenFilesShare,
@@ -123,6 +129,8 @@ impl Gauge {
             Self::StandbysDiverged => "standbys_diverged",
             Self::PartnersForeign => "partners_foreign",
             Self::RivalOwners => "rival_owners",
+            Self::RecentTakeover => "recent_takeover",
+            Self::NodesWithOrphans => "nodes_with_orphans",
             Self::CapacityShare => "capacity_share",
             Self::DiskShare => "disk_share",
             Self::OpenFilesShare => "open_files_share",
@@ -148,6 +156,7 @@ impl Gauge {
                 | Self::Workers
                 | Self::StrandedTasks
                 | Self::RedisDown
+                | Self::NodesWithOrphans
                 | Self::WritesStopped
                 | Self::CertificatesExpiring
                 | Self::ReplicasStopped

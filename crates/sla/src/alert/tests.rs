@@ -35,7 +35,7 @@ fn holds(when: &str, collector: &Collector, gauges: &Gauges) -> Option<bool> {
 #[test]
 fn built_in_rules_have_the_documented_thresholds() {
     let rules = parse(BUILT_IN).unwrap();
-    assert_eq!((rules.len(), rules.clone()), (39, built_in()));
+    assert_eq!((rules.len(), rules.clone()), (41, built_in()));
     let of = |name: &str| rules.iter().find(|rule| rule.name == name).unwrap();
     assert_eq!((of("high latency").hold_ms, of("high latency").severity), (300_000, Severity::Warning));
     assert_eq!(of("error spike").severity, Severity::Critical);

@@ -252,6 +252,8 @@ fn cases_of_risks<'a>() -> Vec<ThresholdCase<'a>> {
         (vec![("standbys_diverged{instance=\"a\"}", "1x30")], vec!["standby diverged"]),
         (vec![("partners_foreign{instance=\"a\"}", "1x30")], vec!["foreign partner"]),
         (vec![("rival_owners{instance=\"a\"}", "1x30")], vec!["two owners"]),
+        (vec![("recent_takeover{instance=\"a\"}", "1x30")], vec!["takeover"]),
+        (vec![("nodes_with_orphans{instance=\"a\"}", "1x30")], vec!["orphans"]),
         (vec![("shards_differing{instance=\"a\"}", "1x30")], vec!["replicas differ"]),
         (vec![("backup_damaged{instance=\"a\"}", "1x30")], vec!["backup damaged"]),
         (vec![("backup_unverified{instance=\"a\"}", "1x30")], vec!["backup not verified"]),

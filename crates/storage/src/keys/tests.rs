@@ -64,6 +64,28 @@ fn conversation_key() -> impl Strategy<Value = Key> {
     ]
 }
 
+fn world_key() -> impl Strategy<Value = Key> {
+    let within = prop_oneof![
+        Just(WorldKey::Mirror),
+        Just(WorldKey::Head),
+        any::<u64>().prop_map(WorldKey::Entry),
+        text().prop_map(WorldKey::Revision),
+    ];
+    within.prop_map(Key::World)
+}
+
+fn name_key() -> impl Strategy<Value = Key> {
+    let kind = || (0usize..3).prop_map(|kind| NameKind::ALL[kind]);
+    let name =
+        || (kind(), text(), text()).prop_map(|(kind, tenant, text)| Box::new(Name { kind, tenant, text }));
+    prop_oneof![
+        name().prop_map(Key::Marker),
+        (0u64..3, name()).prop_map(|(at, name)| Key::MarkerReview(Timestamp(at), name)),
+        any::<u128>().prop_map(Key::Pointer),
+        kind().prop_map(Key::Directory),
+    ]
+}
+
 fn audit_key() -> impl Strategy<Value = Key> {
     prop_oneof![
         Just(Key::AuditHead),
@@ -93,8 +115,11 @@ fn ledger_key() -> impl Strategy<Value = Key> {
 fn key() -> impl Strategy<Value = Key> {
     prop_oneof![
         3 => audit_key(),
+        3 => name_key(),
+        3 => world_key(),
         8 => ledger_key(),
         1 => Just(Key::Tenures),
+        1 => (0u64..3, text()).prop_map(|(month, name)| Key::RegionUse(Month(month), name)),
         1 => (0u64..3, text(), text(), text())
             .prop_map(|(at, tenant, scope, key)| Key::IdempotencyTimer(Timestamp(at), Box::new([tenant, scope, key]))),
         3 => conversation_key(),

@@ -21,9 +21,11 @@ pub(super) fn collect(snapshot: &mut Snapshot, exporter: Option<&Exporter>) {
             .collect();
         snapshot.family(Gauge, name, help, ["tenant"], (!samples.is_empty()).then_some(samples));
     };
-    let help = "Cost of a tenant's model calls in this month and region; take the maximum of the nodes";
+    let help = "Cost of a tenant's model calls in this month, in all regions if it has a limit and else in this \
+                one; take the maximum of the nodes";
     add("orchestra_tenant_spend_microusd", help, |balance| Some(balance.spent.cost_microusd));
-    let help = "Tokens of a tenant's model calls in this month and region; take the maximum of the nodes";
+    let help = "Tokens of a tenant's model calls in this month, in all regions if they have a limit and else in this \
+                one; take the maximum of the nodes";
     add("orchestra_tenant_spend_tokens", help, |balance| Some(balance.spent.tokens));
     add("orchestra_tenant_budget_microusd", "A tenant's monthly limit of cost", |balance| {
         balance.cost_microusd

@@ -50,6 +50,8 @@ pub(super) fn read(exporter: &Exporter) -> Gauges {
         gauges.add(Gauge::StandbysDiverged, to_f64(troubles.diverged));
         gauges.add(Gauge::PartnersForeign, to_f64(troubles.foreign));
         gauges.add(Gauge::RivalOwners, to_f64(usize::from(troubles.has_rival)));
+        gauges.add(Gauge::RecentTakeover, to_f64(usize::from(troubles.has_taken_over)));
+        gauges.add(Gauge::NodesWithOrphans, to_f64(usize::from(troubles.has_orphans)));
     }
     if exporter.backups.is_enabled() {
         gauges.add(Gauge::BackupOverdue, to_f64(usize::from(exporter.backups.is_overdue())));
@@ -75,6 +77,8 @@ pub(super) fn collect(snapshot: &mut Snapshot, exporter: Option<&Exporter>) {
             "Partners that hold other sessions or another history; absent without standbys",
         ),
         (Gauge::RivalOwners, "1 if another cluster is the owner in the same epoch; absent without standbys"),
+        (Gauge::RecentTakeover, "1 at an owner within 15 minutes of a takeover; absent without standbys"),
+        (Gauge::NodesWithOrphans, "1 if this node keeps orphans; absent without standbys"),
         (Gauge::StrandedTasks, "Tasks that wait in a queue without workers"),
         (Gauge::OldDeadLetters, "Dead letters that are older than seven days, up to 1,000 in each shard"),
         (Gauge::RedisDown, "1 if this node cannot reach Redis; absent without Redis"),

@@ -16,7 +16,7 @@ pub(super) fn collect(snapshot: &mut Snapshot, exporter: Option<&Exporter>) {
         }
         snapshot.family(Gauge, name, help, ["tenant", "quota"], (!samples.is_empty()).then_some(samples));
     };
-    let help = "What a tenant uses of a quota in this region; take the maximum of the nodes";
+    let help = "What a tenant uses of a quota in all regions together; take the maximum of the nodes";
     add("orchestra_tenant_used", help, |quota| quota.used);
     add("orchestra_tenant_quota", "The limit of a tenant's quota", |quota| quota.limit);
 }

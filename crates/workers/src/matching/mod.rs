@@ -23,6 +23,7 @@ use ids::{Dispatch, NodeId, SessionId, ShardId, StepId};
 use machine::Work;
 use parking_lot::Mutex;
 use proto::peer::question;
+use shares::Shares;
 use tokio::{
     sync::{
         mpsc::{self, error::SendError},
@@ -46,7 +47,6 @@ const STEPS_PER_LOCK: usize = 1_024;
 
 pub(crate) use nodes::expire_leases;
 pub use outcome::resolution;
-pub use usage::{Balance, balance};
 
 type Key = (SessionId, StepId);
 
@@ -57,6 +57,7 @@ pub struct Matching {
     groups: BTreeMap<ShardId, Group>,
     clock: Arc<dyn Clock>,
     timeouts: Timeouts,
+    shares: Arc<Shares>,
     state: Mutex<State>,
     pricing: OnceLock<usage::PriceLookup>,
     pub(crate) streams: Arc<crate::Streams>,
@@ -242,6 +243,7 @@ impl Matching {
         groups: impl IntoIterator<Item = Group>,
         clock: Arc<dyn Clock>,
         timeouts: Timeouts,
+        shares: Arc<Shares>,
     ) -> Self {
         let groups = groups.into_iter().map(|group| (group.shard(), group)).collect();
         Self {
@@ -250,6 +252,7 @@ impl Matching {
             groups,
             clock,
             timeouts,
+            shares,
             state: Mutex::default(),
             pricing: OnceLock::new(),
             streams: Arc::default(),

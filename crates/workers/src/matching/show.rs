@@ -111,4 +111,9 @@ impl Matching {
         queues.sort_unstable_by(|a, b| (&a.tenant, &a.queue).cmp(&(&b.tenant, &b.queue)));
         queues
     }
+
+    /// Number of tasks that wait in a queue, in the shards that this node leads.
+    pub(crate) fn waiting_in(&self, queue: &QueueKey) -> u64 {
+        self.state.lock().queues.get(queue).map_or(0, |queue| queue.entries.len() as u64)
+    }
 }

@@ -1,49 +1,18 @@
 //! The calls of models that workers report with their parts: what they cost, and when a budget takes a task away.
 
-use std::{collections::BTreeMap, sync::Arc};
-
-use consensus::{Clock, Group};
-use ids::{SessionId, ShardId};
+use consensus::Group;
+use ids::SessionId;
 use machine::{
-    Call, Charge, Command, Failure, FailureClass, Month, OnExceeded, Pause, PauseReason, Pricing, Read as _,
-    Report, Resolution, ResolveStep, SessionUsage, TenantBudget, TokenDetails, Usage, limits, tenant_budget,
-    tenant_spend,
+    Call, Charge, Command, Failure, FailureClass, OnExceeded, Pause, PauseReason, Pricing, Read as _, Report,
+    Resolution, ResolveStep, SessionUsage, TokenDetails, Usage, limits,
 };
 use proto::api::{ModelUsage, SavedResult};
 
 use super::{Ended, Matching};
-use crate::TaskId;
+use crate::{TaskId, request::REQUEST_TIMEOUT};
 
 /// Gives the cost of a call in millionths of a US dollar by the node's prices, and where its price came from.
 pub(super) type PriceLookup = Box<dyn Fn(&ModelUsage) -> (u64, Pricing) + Send + Sync>;
-
-/// A tenant's budget with what it has spent; `None` if it has none.
-pub type Balance = Option<(TenantBudget, Usage)>;
-
-/// The balance in the month in which the shard `led` counts now.
-///
-/// # Errors
-///
-/// A shard cannot be read.
-pub fn balance(
-    (groups, clock): (&BTreeMap<ShardId, Group>, &Arc<dyn Clock>),
-    led: &Group,
-    tenant: &str,
-) -> Result<Balance, storage::Error> {
-    let Some(catalog) = groups.get(&ShardId(0)).map(Group::latest) else { return Ok(None) };
-    let budget = tenant_budget(&catalog, tenant);
-    catalog.check()?;
-    drop(catalog);
-    let Some(budget) = budget else { return Ok(None) };
-    let month = Month::containing(led.now().unwrap_or_else(|| clock.wall()));
-    let mut spent = Usage::default();
-    for group in groups.values() {
-        let view = group.latest();
-        spent += tenant_spend(&view, month, tenant);
-        view.check()?;
-    }
-    Ok(Some((budget, spent)))
-}
 
 /// What happens to a task that must not call another model.
 enum Halt {
@@ -126,6 +95,9 @@ impl Matching {
         tenant: &str,
         unpriced: Option<Failure>,
     ) -> Option<bool> {
+        // The worker's next call needs room in the region's share. If the world has none, the balance shows that.
+        let room = self.shares.reserve_call(group, tenant, Usage::default());
+        drop(tokio::time::timeout(REQUEST_TIMEOUT / 2, room).await.ok()?);
         let Some(halt) = self.halt(group, id.session, tenant, unpriced).ok()? else { return Some(false) };
         if let Halt::Paused(session, reason) = &halt {
             group.propose_here(Command::Pause { session: *session, reason: reason.clone() }).await.ok()?;
@@ -168,7 +140,7 @@ impl Matching {
         drop(view);
         let Some(row) = row else { return Ok(None) };
         let mut lineage = ancestors.iter().map(|(_, row)| row).chain([&row]);
-        let balance = balance((&self.groups, &self.clock), group, tenant)?;
+        let balance = self.shares.balance(group, tenant)?;
         let limits_cost = lineage.any(|row| row.limits.cost_microusd > 0)
             || balance.is_some_and(|(budget, _)| budget.cost_microusd > 0);
         if let Some(failure) = unpriced.filter(|_| limits_cost) {

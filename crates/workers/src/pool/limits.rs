@@ -6,6 +6,7 @@ use futures_util::future::join_all;
 use hashbrown::HashMap;
 use ids::NodeId;
 use proto::peer::{self, Empty, answer, question};
+use tokio::time::timeout;
 
 use super::{Pool, shares::Claim};
 use crate::{Matching, QueueKey, request::request};
@@ -64,9 +65,15 @@ fn to_claim(node: NodeId, message: peer::claims::Queue) -> (QueueKey, Claim) {
 
 /// Keeps this node's shares up to date.
 pub(crate) async fn share_limits(pool: Arc<Pool>, matching: Arc<Matching>) {
+    let (mut raised, mut is_hurried) = (pool.region_shares.raised(), false);
     loop {
-        tokio::time::sleep(ROUND_INTERVAL).await;
+        // A node claims more in one round and uses it in the next. A larger share of the region waits for neither.
+        is_hurried = !is_hurried && matches!(timeout(ROUND_INTERVAL, raised.changed()).await, Ok(Ok(())));
         pool.read_limits(&matching);
+        let limited: Vec<QueueKey> = pool.registry.lock().shares.keys().cloned().collect();
+        for key in &limited {
+            pool.apply_region_share(key);
+        }
         let own = pool.claims();
         if own.starting || own.queues.is_empty() {
             continue;

@@ -7,6 +7,7 @@ mod connection;
 mod delivery;
 mod journal;
 mod limits;
+mod meter;
 mod output;
 mod registry;
 mod shares;
@@ -54,6 +55,7 @@ pub struct Pool {
     registry: Mutex<Registry>,
     /// When the limits of queues that the registry has were set.
     limited_at: Mutex<Position>,
+    region_shares: Arc<::shares::Shares>,
     changed: Notify,
     outboxes: Mutex<output::Outboxes>,
 }
@@ -65,7 +67,7 @@ impl std::fmt::Debug for Pool {
 }
 
 impl Pool {
-    pub(super) fn new(peers: Peers, timeouts: Timeouts) -> Self {
+    pub(super) fn new(peers: Peers, timeouts: Timeouts, region_shares: Arc<::shares::Shares>) -> Self {
         Self {
             peers,
             matching: OnceLock::new(),
@@ -74,6 +76,7 @@ impl Pool {
             started: Instant::now(),
             registry: Mutex::default(),
             limited_at: Mutex::default(),
+            region_shares,
             changed: Notify::new(),
             outboxes: Mutex::default(),
         }
@@ -247,6 +250,11 @@ impl Pool {
     /// Number of connected workers.
     pub(super) fn len(&self) -> usize {
         self.registry.lock().len()
+    }
+
+    /// Number of a tenant's workers that are connected.
+    pub(super) fn count(&self, tenant: &str) -> u64 {
+        self.registry.lock().count(tenant)
     }
 
     /// The connected workers, human-readable.

@@ -427,6 +427,10 @@ impl Registry {
         self.workers.len()
     }
 
+    pub(super) fn count(&self, tenant: &str) -> u64 {
+        self.workers.values().filter(|worker| *worker.hello.tenant == *tenant).count() as u64
+    }
+
     /// The connected workers.
     pub(super) fn list(&self) -> Vec<WorkerEntry> {
         let shown = |worker: &Worker| WorkerEntry {

@@ -6,6 +6,8 @@
 //! **Invariant:** the shares never add up to more than the limit. A node first raises its claim, then asks all others
 //! for theirs, and only then uses what they leave. Of two nodes that do so at once, at least one sees the other's claim
 //! (the flag principle of mutual exclusion).
+//!
+//! In a world, the nodes of a region divide its share of the limit in this way.
 
 use std::{
     collections::{HashSet, VecDeque},
@@ -15,6 +17,7 @@ use std::{
 use hashbrown::HashMap;
 use ids::NodeId;
 use machine::QueueLimit;
+use shares::Reading;
 use tokio::time::Instant;
 
 use crate::{QueueKey, TaskId};
@@ -36,6 +39,11 @@ pub(super) type Shares = HashMap<QueueKey, Share>;
 /// This node's share of a limit.
 #[derive(Debug, Default)]
 pub(super) struct Share {
+    /// The limit of the queue.
+    configured: u32,
+    /// The region's share of that, if it counts all regions together.
+    of_region: Option<u64>,
+    /// What the nodes divide: the lesser of both.
     limit: u32,
     /// What this node is entitled to, as far as it knows.
     wanted: u32,
@@ -52,6 +60,10 @@ impl Share {
     /// How many tasks may run on this node's workers.
     pub(super) fn allowed(&self) -> u32 {
         self.allowed
+    }
+
+    pub(super) fn configured(&self) -> u32 {
+        self.configured
     }
 
     pub(super) fn has_room(&self) -> bool {
@@ -94,12 +106,34 @@ impl Share {
         self.allowed = self.allowed.saturating_sub(self.running.remove(&task).into());
     }
 
-    /// Sets the limit. If it is lower, all nodes reduce their shares in proportion without asking each other.
-    pub(super) fn set_limit(&mut self, QueueLimit { tasks: limit, per_ms }: QueueLimit) {
+    /// What the witness has to know, given the tasks that wait at this node and the slots of its workers.
+    pub(super) fn reading(&self, waiting: u64, slots: u32) -> Reading {
+        let (in_use, slots) = (u64::from(self.in_use()), u64::from(slots));
+        Reading {
+            limit: self.configured.into(),
+            used: 0,
+            own: self.running.len() as u64,
+            claimed: in_use.max(self.allowed.into()),
+            demand: in_use + waiting,
+            // How many tasks a slot takes within a period is not known, so the share of a rate may double each time.
+            capacity: if self.period.is_zero() || slots == 0 { slots } else { slots + 2 * in_use },
+        }
+    }
+
+    pub(super) fn set_limit(&mut self, QueueLimit { tasks, per_ms }: QueueLimit) {
         // A pause must not erase the recent starts.
-        if limit > 0 {
+        if tasks > 0 {
             self.period = Duration::from_millis(per_ms.into());
         }
+        self.configured = tasks;
+        self.set_region_share(self.of_region);
+    }
+
+    /// If that lowers what the nodes divide, all reduce their shares in proportion without asking each other.
+    pub(super) fn set_region_share(&mut self, of_region: Option<u64>) {
+        self.of_region = of_region;
+        let limit =
+            of_region.and_then(|share| u32::try_from(share).ok()).unwrap_or(u32::MAX).min(self.configured);
         if limit < self.limit {
             let reduced = u64::from(self.allowed) * u64::from(limit) / u64::from(self.limit);
             self.allowed = u32::try_from(reduced).unwrap_or(0);

@@ -92,7 +92,7 @@ What the templates need to know, as JSON, for one cluster or for a region:
   clusters   the HTTP port of each cluster with sessions, the pod's own first
   live       the port of the liveness probe
   tokens     all tokens, as in [[tokens]]
-  admin      the variable with the token that changes clusters; witness, that of the witness
+  admin      the variable with the token that changes clusters
   tls        the paths of cert, key and ca
   grace      seconds that a pod needs to stop
   http, grpc the URLs for workers
@@ -177,6 +177,12 @@ What the templates need to know, as JSON, for one cluster or for a region:
 {{- range $offset, $name := list "https" "grpc" "peer" -}}
   {{- $ports = append $ports
         (dict "name" (print $name "-witness") "port" (add $base 50 $offset) "protocol" "TCP" "from" "nodes") -}}
+  {{- /* A region of fewer than three hosts may have further nodes of the witness. */ -}}
+  {{- range $seat := ternary (list 2 3) list (lt (len $region.hosts) 3) -}}
+    {{- $port := add $base 47 (mul 3 $seat) $offset -}}
+    {{- $ports = append $ports
+          (dict "name" (print $name "-witness-" $seat) "port" $port "protocol" "TCP" "from" "nodes") -}}
+  {{- end -}}
 {{- end -}}
 {{- $clusters := list (add $base (mul 100 $region.number)) -}}
 {{- $protocols := list "TCP" "TCP" "TCP" -}}
@@ -197,5 +203,5 @@ What the templates need to know, as JSON, for one cluster or for a region:
   {{- $tokens = append $tokens (dict "token_env" $witness "admin" true) -}}
 {{- end -}}
 {{- toJson (dict "hosts" $region.hosts "ports" $ports "clusters" (uniq $clusters) "live" $base "tokens" $tokens
-      "admin" $admin "witness" $witness "http" (join "," $urls) "grpc" (join "," $urls)) -}}
+      "admin" $admin "http" (join "," $urls) "grpc" (join "," $urls)) -}}
 {{- end -}}

@@ -1,5 +1,5 @@
 {{- $plan := include "orchestra.plan" . | fromJson }}
-{{- $reserved := list "POD" "HOSTS" "WORLD" "REPLACE_LOST" "ADMIN_VARIABLE" "WITNESS_VARIABLE"
+{{- $reserved := list "POD" "HOSTS" "WORLD" "REPLACE_LOST" "ADMIN_VARIABLE"
       "ORCHESTRA_CA" "ORCHESTRA_URL" "ORCHESTRA_DATA_DIR" "ORCHESTRA_HTTP" "ORCHESTRA_GRPC" "ORCHESTRA_PEER"
       "ORCHESTRA_ADVERTISE" "ORCHESTRA_NAME" "ORCHESTRA_JOIN" "ORCHESTRA_FOUND" }}
 {{- range keys .Values.env .Values.secretEnv }}
@@ -68,7 +68,6 @@ spec:
             {{- end }}
             {{- if .Values.world.file }}
             - {name: WORLD, value: world.toml}
-            - {name: WITNESS_VARIABLE, value: {{ quote $plan.witness }}}
             {{- else }}
             # For commands under `kubectl exec`.
             - {name: ORCHESTRA_URL, value: "https://$(POD).{{ include "orchestra.nodesDomain" . }}:7100"}

@@ -13,7 +13,7 @@ mkdir -p private
 chmod 700 private
 if [ ! -e private/certs/node.key ]; then
   @CERTIFICATES@ >/dev/null
-  chmod -R a+rX private/certs
+  chmod a+rX private/certs private/certs/*.pem private/certs/node.key
 fi
 for store in $stores; do
   mkdir -p "private/$store"

@@ -73,7 +73,7 @@ fn steps(plan: &Plan) -> Vec<String> {
 
 fn setup(plan: &Plan) -> String {
     let words = |words: Vec<String>| words.join(" ");
-    let stores = plan.stores(false).into_iter().map(|(table, _)| table.to_owned());
+    let stores = plan.stores(false).into_iter().map(|(table, _)| table);
     SETUP
         .replace("@CERTIFICATES@", &plan.certificates_command("private/certs", &["router"]))
         .replace("@STORES@", &words(stores.collect()))
@@ -89,7 +89,11 @@ fn store_path(table: &str) -> String {
 
 fn with_stores(plan: &Plan, mut table: Table) -> Table {
     for (name, _) in plan.stores(false) {
-        settings::set(&mut table, [name, "to"], store_path(name));
+        if let Some(store) =
+            name.split('.').try_fold(&mut table, |table, key| table.get_mut(key)?.as_table_mut())
+        {
+            store.insert("to".into(), store_path(&name).into());
+        }
     }
     table
 }
@@ -183,7 +187,7 @@ fn host_service(plan: &Plan, host: &str, command: &[&str]) -> Value {
     let mut volumes = mounts();
     volumes.push(format!("{host}:/var/lib/orchestra"));
     volumes.extend(
-        plan.stores(false).into_iter().map(|(table, _)| format!("./private/{table}:{}", store_path(table))),
+        plan.stores(false).into_iter().map(|(table, _)| format!("./private/{table}:{}", store_path(&table))),
     );
     let own = json!({
         "command": command,
@@ -265,7 +269,7 @@ fn add_world(plan: &Plan, services: &mut Map<String, Value>) {
             container["mem_limit"] = format!("{}m", MEMORY_MIB * machine.nodes.len().max(1) as u64).into();
         }
         let router = machine.router.map(|router| router.listen.port());
-        let witness = machine.witness.map(|witness| witness.node.http.port());
+        let witness = machine.witnesses.get("witness").map(|witness| witness.node.http.port());
         // Only the health check reads this.
         let checked = router.or(witness).unwrap_or_default();
         container["environment"]["ORCHESTRA_HTTP"] = format!("127.0.0.1:{checked}").into();

@@ -160,9 +160,12 @@ impl Plan {
     /// The variables with all secrets that one host needs.
     pub(super) fn secrets(&self, host: &str) -> BTreeSet<String> {
         let mut names: BTreeSet<String> = match self.machine(host) {
-            Some(machine) => {
-                machine.nodes.values().chain(&machine.witness).flat_map(Config::secret_variables).collect()
-            }
+            Some(machine) => machine
+                .nodes
+                .values()
+                .chain(machine.witnesses.values())
+                .flat_map(Config::secret_variables)
+                .collect(),
             None => self.config.secret_variables().into_iter().collect(),
         };
         names.retain(|name| !server::is_reference(name));
@@ -207,11 +210,16 @@ impl Plan {
     }
 
     /// The tables with a store, each with its location: those in S3, or else those in directories.
-    pub(super) fn stores(&self, in_s3: bool) -> Vec<(&'static str, &str)> {
-        let store = |table: &'static str| Some((table, settings::text(&self.settings, [table, "to"])?));
+    pub(super) fn stores(&self, in_s3: bool) -> Vec<(String, &str)> {
+        let store = |table: &str| Some((table.to_owned(), settings::text(&self.settings, [table, "to"])?));
+        let regional = self.regions.keys().filter_map(|name| {
+            let region = self.settings.get("regions")?.get(name)?.as_table()?;
+            Some((format!("regions.{name}.backup"), settings::text(region, ["backup", "to"])?))
+        });
         ["backup", "archive"]
             .into_iter()
             .filter_map(store)
+            .chain(regional)
             .filter(|(_, to)| to.starts_with("s3://") == in_s3)
             .collect()
     }

@@ -116,8 +116,8 @@ fn steps(plan: &Plan, unit: &str) -> Vec<String> {
         format!("- On each of {}, as root:", plan.hosts.join(", ")),
         "  - Install the program, and copy the directory of the host: `cp -r HOST/etc /`.".to_owned(),
         format!(
-            "  - Copy the certificates to {CERTS}, and run `groupadd -f --system orchestra-certs; chgrp -R \
-             orchestra-certs {CERTS}; chmod -R g+rX {CERTS}`."
+            "  - Copy ca.pem, node.pem and node.key to {CERTS}, and run `groupadd -f --system orchestra-certs; \
+             chgrp -R orchestra-certs {CERTS}; chmod -R g+rX {CERTS}`."
         ),
         format!("  - Write each secret that generated.conf loads to {SECRETS}/NAME, with mode 0600."),
     ];

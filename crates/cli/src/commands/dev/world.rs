@@ -72,9 +72,9 @@ impl LocalWorld {
 
     /// The only node of the witness. It outlives the loss of any region.
     pub(super) fn witness(&self) -> anyhow::Result<Planned> {
-        let derived = self.machine(0, 0)?.witness.context("the world has no witness")?;
+        let derived = self.machine(0, 0)?.witnesses.remove("witness").context("the world has no witness")?;
         let mut config = self.with_settings(derived);
-        (config.node.found, config.node.shards) = (true, 1);
+        (config.node.found, config.node.shards, config.node.machine) = (true, 1, None);
         self.node("witness", config)
     }
 
@@ -123,7 +123,7 @@ impl LocalWorld {
             region: derived.node.region,
             ..self.settings.node.clone()
         };
-        Config { node, partner: derived.partner, ..self.settings.clone() }
+        Config { node, partner: derived.partner, mesh: derived.mesh, ..self.settings.clone() }
     }
 
     /// The `node.peers` of a cluster. Release 0.4 ran all its nodes on 127.0.0.1 and named them after their peer

@@ -48,15 +48,15 @@ fn secret(variable: &str) -> Option<String> {
 }
 
 /// A node, and the client for it alone.
-pub(super) struct Node {
-    pub(super) url: String,
-    pub(super) client: Client,
+pub(in crate::commands) struct Node {
+    pub(in crate::commands) url: String,
+    pub(in crate::commands) client: Client,
     /// Whether it is the first node of its cluster, as far as the file tells clusters apart.
     pub(super) is_first: bool,
 }
 
 /// What a node says about itself.
-pub(super) enum Probe {
+pub(in crate::commands) enum Probe {
     /// It does not answer, for this reason.
     Silent(String),
     /// It belongs to no cluster yet.
@@ -66,8 +66,25 @@ pub(super) enum Probe {
 }
 
 impl Node {
-    async fn probe(&self) -> anyhow::Result<Probe> {
-        let request = self.client.call(&ACTIVE).timeout(PROBE_TIMEOUT).request()?;
+    pub(in crate::commands) fn new(
+        url: &str,
+        token: Option<&str>,
+        ca: Option<&Path>,
+        is_first: bool,
+    ) -> anyhow::Result<Self> {
+        Ok(Self {
+            url: url.to_owned(),
+            client: Client::new(url, token.map(str::to_owned), ca, None)?,
+            is_first,
+        })
+    }
+
+    pub(in crate::commands) async fn probe(&self, timeout: Duration) -> Probe {
+        self.ask(timeout).await.unwrap_or_else(|error| Probe::Silent(error.root_cause().to_string()))
+    }
+
+    async fn ask(&self, timeout: Duration) -> anyhow::Result<Probe> {
+        let request = self.client.call(&ACTIVE).timeout(timeout).request()?;
         let response = request.send().await?;
         let status = response.status();
         // The report also comes with the status 503, for example from a standby.
@@ -102,8 +119,7 @@ impl Group {
     ) -> anyhow::Result<Self> {
         let mut nodes = Vec::new();
         for (index, url) in clusters.iter().flat_map(|urls| urls.iter().enumerate()) {
-            let client = Client::new(url, token.map(str::to_owned), ca, None)?;
-            nodes.push(Node { url: url.clone(), client, is_first: index == 0 });
+            nodes.push(Node::new(url, token, ca, index == 0)?);
         }
         let name = region.map_or_else(|| "the witness".to_owned(), |region| format!("region {region}"));
         Ok(Self { name, is_witness: region.is_none(), nodes })
@@ -111,9 +127,7 @@ impl Group {
 
     /// Asks all nodes at once.
     pub(super) async fn probe(&self) -> Vec<(&Node, Probe)> {
-        let probes = join_all(self.nodes.iter().map(Node::probe)).await.into_iter();
-        let probes =
-            probes.map(|probe| probe.unwrap_or_else(|error| Probe::Silent(error.root_cause().to_string())));
+        let probes = join_all(self.nodes.iter().map(|node| node.probe(PROBE_TIMEOUT))).await;
         self.nodes.iter().zip(probes).collect()
     }
 }

@@ -1,8 +1,10 @@
 //! `router` and `regions`.
 
+mod drill;
 mod finalize;
-mod fleet;
+pub(super) mod fleet;
 mod init;
+mod reload;
 mod status;
 
 use std::{path::PathBuf, process::ExitCode, time::Duration};
@@ -50,7 +52,7 @@ pub(crate) async fn router(args: RouterArgs) -> anyhow::Result<ExitCode> {
     let router = RegionRouter::start(config.options()?).await?;
     tracing::info!(http = %router.address(), "ready");
     crate::systemd::ready("serving");
-    stop.cancelled().await;
+    let router = Box::pin(reload::until_stopped(router, &args.config, config.world.clone(), &stop)).await;
     router.stop(STOP_TIMEOUT).await;
     Ok(ExitCode::SUCCESS)
 }
@@ -83,6 +85,15 @@ pub(crate) enum Command {
         #[command(flatten)]
         remote: Remote,
     },
+    /// Move each region's sessions away and back under a small load. Exit code 4 if that misses a target.
+    ///
+    /// All sessions of a region pause during its two moves, as for `failover`. The load calls no model or tool, and its
+    /// sessions are deleted. Nothing begins while `status` has problems, and Ctrl-C moves the sessions back first. With
+    /// --region, only that region is moved.
+    Drill {
+        #[command(flatten)]
+        remote: Remote,
+    },
     /// Make a standby the owner of a region's sessions.
     ///
     /// The present owner stops taking requests, and the standby begins once it has everything. Nothing is lost.
@@ -102,7 +113,8 @@ pub(crate) enum Command {
     },
     /// Move all sessions out of a region, including those that it has taken over from others.
     ///
-    /// Nothing is lost. `failover REGION --to REGION` brings a region's own sessions back.
+    /// Nothing is lost. The region then gets sessions only if no other can take them, until
+    /// `failover REGION --to REGION` brings its own back.
     Drain {
         /// Name of the region.
         #[arg(value_name = "REGION")]
@@ -118,10 +130,12 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
             init::init(&file, &credentials, Duration::from_secs(timeout.into())).await
         }
         Command::Finalize { file, credentials } => finalize::finalize(&file, &credentials).await,
+        Command::Drill { remote } => Box::pin(drill::drill(&remote)).await,
         Command::Status { remote } => status::status(&remote).await,
         Command::Drain { name, remote } => drain(&name, &remote).await,
         Command::Failover { name, to, force, remote } => {
-            let (query, request) = (FailOverQuery { to: to.clone() }, Promote { force });
+            let (query, request) =
+                (FailOverQuery { to: to.clone() }, Promote { force, ..Promote::default() });
             let moved =
                 remote.client()?.call(&FAIL_OVER).path(&name).query(&query).body(&request).send().await?;
             match remote.output {

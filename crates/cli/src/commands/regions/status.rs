@@ -70,10 +70,11 @@ fn print_copies(RegionList { regions, witness, .. }: &RegionList) {
         [
             text(holds),
             text(&copy.location),
-            text(&copy.state),
+            format!("{}{}", text(&copy.state), if copy.drained { ", drained" } else { "" }),
             text(&copy.silent_ms.map(|ms| ms / 1_000)),
             text(&copy.behind_ms),
             format!("{} of {}", copy.answering, copy.nodes),
+            format!("{} of {}", copy.working, copy.voters),
             text(&(!copy.releases.is_empty()).then(|| copy.releases.join(", "))),
             text(&copy.has_orphans.then_some("yes")),
         ]
@@ -85,7 +86,17 @@ fn print_copies(RegionList { regions, witness, .. }: &RegionList) {
     rows.extend(witness.iter().map(|witness| row("(witness)", witness)));
     if !rows.is_empty() {
         table(
-            &["copy of", "in", "state", "silent (s)", "behind (ms)", "answering", "release", "orphans"],
+            &[
+                "copy of",
+                "in",
+                "state",
+                "silent (s)",
+                "behind (ms)",
+                "answering",
+                "voting",
+                "release",
+                "orphans",
+            ],
             rows,
         );
     }

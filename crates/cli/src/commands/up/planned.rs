@@ -8,6 +8,8 @@ use server::{Config, config::Router};
 
 use crate::commands::supervisor::Process;
 
+/// Begins every derived configuration, and tells it from the files of users.
+pub(in crate::commands) const HEADER: &str = "# Derived by `orchestra up`, which overwrites this file.";
 /// Variables that would override what was derived for a node. The image sets the first one, for example.
 const OVERRIDES: [&str; 8] = [
     "ORCHESTRA_DATA_DIR",
@@ -77,6 +79,9 @@ impl Planned {
         if let Some(directory) = file.parent() {
             std::fs::create_dir_all(directory).with_context(|| directory.display().to_string())?;
         }
-        std::fs::write(file, format!("{header}\n{settings}")).with_context(|| file.display().to_string())
+        // A running process must never read half of it.
+        let unfinished = file.with_extension("toml.unfinished");
+        let written = std::fs::write(&unfinished, format!("{header}\n{settings}"));
+        written.and_then(|()| std::fs::rename(&unfinished, file)).with_context(|| file.display().to_string())
     }
 }

@@ -53,6 +53,7 @@ const REASONS: Record<string, string> = {
   handover: 'An operator had the owner hand over',
   forced: 'An operator forced it, without the owner',
   failover: 'The owner was silent',
+  automatic: 'The owner was stopping, or their own region was back',
 };
 
 // `world` is the view of a router. `standbys` has the view of the owner of each region that responds, by its name.

@@ -131,7 +131,13 @@ impl World {
                 | Key::ConversationTimer(..)
                 | Key::IdempotencyTimer(..)
                 | Key::Ownership(_)
+                | Key::RegionUse(..)
                 | Key::Tenures
+                | Key::Marker(_)
+                | Key::MarkerReview(..)
+                | Key::Pointer(_)
+                | Key::Directory(_)
+                | Key::World(_)
                 | Key::Token(_)
                 | Key::TenantToken(..)
                 | Key::Schedule(..)

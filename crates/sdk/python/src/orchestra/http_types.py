@@ -122,11 +122,12 @@ class WorkerList(TypedDict):
 
 
 class TenantBalance(TypedDict):
-    """What a tenant has spent in one region, and may spend there."""
+    """What a tenant has spent, and may spend."""
 
     tenant: str
     month: str
     spent: Spend
+    spent_elsewhere: NotRequired[Spend]
     spent_last_month: Spend
     cost_microusd: int | None
     tokens: int | None
@@ -291,6 +292,7 @@ class Queue(TypedDict):
     queue: str
     waiting: int
     running: int
+    running_elsewhere: NotRequired[int]
     workers: int
     slots: int
     limit: int | None

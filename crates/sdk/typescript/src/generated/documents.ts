@@ -280,9 +280,9 @@ export type CallPage = {
 
 /** The spend and the budgets of tenants. */
 export type BudgetList = {
-  /** Sorted by tenant. A router lists each region by itself. */
+  /** Sorted by tenant. A router adds up all regions, unless each has limits of its own. */
   budgets: TenantBalance[];
-  /** At a router: the regions that take no requests, and are left out. */
+  /** At a router: the regions that take no requests. Only what they last reported against a limit counts. */
   missing_regions?: string[];
 };
 
@@ -488,14 +488,19 @@ export type ModelCall = {
   cost_microusd: number;
 };
 
-/** What a tenant has spent in one region, and may spend there. */
+/** What a tenant has spent, and may spend. */
 export type TenantBalance = {
   /** The tenant. */
   tenant: string;
   /** The present month in UTC, such as `2027-01`. */
   month: string;
-  /** What it has spent in this month. */
+  /** What it has spent in this month. At a node, this includes other regions for what has a limit. */
   spent: Spend;
+  /**
+   * At a node of a world whose limits count all regions together: the part of `spent` that is of other
+   * regions.
+   */
+  spent_elsewhere?: Spend;
   /** What it spent in the month before. */
   spent_last_month: Spend;
   /** Its limit of cost in millionths of a US dollar; null for none. */
@@ -506,7 +511,7 @@ export type TenantBalance = {
   on_exceeded: string | null;
   /** Whether a limit is reached. */
   exceeded: boolean;
-  /** In a list of a router: the name of the region. */
+  /** At a router, if each region has limits of its own: the name of the region. */
   region?: string;
 };
 
@@ -518,6 +523,8 @@ export type Queue = {
   waiting: number;
   /** Number of tasks that workers are running. */
   running: number;
+  /** At a node, if the limit counts all regions together: the part of `running` that is of other regions. */
+  running_elsewhere?: number;
   /** Number of workers that serve it. */
   workers: number;
   /** Total capacity of those workers. */

@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, path::PathBuf};
 use serde::{Deserialize, de::DeserializeOwned};
 use toml::{Spanned, de::DeTable};
 
+use super::backups::RegionBackup;
 use crate::config::{Config, draft::Draft, partner::Congestion, variables::Environment};
 
 /// The variable with the token of the witness, unless a world names another.
@@ -14,7 +15,7 @@ pub const WITNESS_TOKEN_VARIABLE: &str = "ORCHESTRA_WITNESS_TOKEN";
 const OWN_TABLES: [&str; 5] = ["world", "regions", "witness", "tenants", "partner"];
 
 /// Settings of nodes that differ between the processes of a world, and what to use instead.
-const DERIVED: [(&str, &[&str], &str); 8] = [
+const DERIVED: [(&str, &[&str], &str); 9] = [
     ("node", &["data_dir"], "use --data-dir"),
     ("node", &["http", "grpc", "peer"], "set world.port to move all ports"),
     ("node", &["advertise", "name", "join", "peers", "region", "world", "machine"], "see [regions.NAME]"),
@@ -22,6 +23,7 @@ const DERIVED: [(&str, &[&str], &str); 8] = [
     ("partner", &["urls", "clusters", "location", "name", "witness"], "see [regions.NAME] and [witness]"),
     ("partner", &["listen", "cert", "key"], "see world.transport and [tls]"),
     ("partner", &["token_env", "witness_token_env"], "set it in [world]"),
+    ("mesh", &["home"], "[mesh] follows from [world] and [regions.NAME]"),
     ("metrics", &["listen"], "a host has several nodes, so read /metrics at their HTTP ports, with a token"),
 ];
 
@@ -36,8 +38,8 @@ pub(in crate::config) struct Topology {
     pub(super) world: Settings,
     /// The regions, by name. Each owns sessions, and has a router on each of its hosts.
     pub(super) regions: BTreeMap<String, Region>,
-    /// The witness, which decides on takeovers. Without this table it runs on the first host of each of the three
-    /// regions with the lowest numbers, and fewer regions have none.
+    /// The witness, which decides on takeovers. Without this table it runs in the three regions with the lowest
+    /// numbers: with three nodes in each if one of them has several hosts, else with one. Fewer regions have none.
     pub(super) witness: Option<Witness>,
     /// Where tenants may store their data, by name.
     #[serde(default)]
@@ -52,14 +54,14 @@ pub(in crate::config) struct Topology {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub(super) struct Settings {
-    /// Name under which the witness records the owners. Change it only for a restore.
+    /// Name under which the witness records the owners. Never change it.
     pub(super) name: String,
-    /// Name of the region that holds schedules, memory and locks. Default: the one with the lowest number.
+    /// Name of the region that holds the schedules. Default: the one with the lowest number.
     pub(super) home: Option<String>,
-    /// Names of the regions that idempotency keys select; a change moves keys. Default: those that existed when the
-    /// first session started.
+    /// Names of the regions that record where each lock, conversation, namespace and idempotency key lives. Default:
+    /// the three with the lowest numbers.
     pub(super) keys: Option<Vec<String>>,
-    /// Port of the routers. The witness has this plus 50 to 52. The nodes with the sessions of region n have this plus
+    /// Port of the routers. The witness has this plus 50 to 58. The nodes with the sessions of region n have this plus
     /// 100 n for HTTP, and the next three for gRPC, peers and QUIC. Default: 7000.
     #[serde(default = "default_port")]
     pub(super) port: u16,
@@ -101,10 +103,16 @@ pub(super) struct Region {
     /// Latitude and longitude in degrees, by which standbys are chosen. Unless a region and all its candidates have
     /// them, the nearest are those with the closest numbers.
     pub(super) coordinates: Option<[f64; 2]>,
+    /// Where the backups of its sessions go, in place of `[backup]`.
+    pub(super) backup: Option<RegionBackup>,
     /// Whether the region is about to be removed: it gets only the starts that name it. It can be neither `home` nor
     /// among `keys`, which must then be given. Default: false.
     #[serde(default)]
     pub(super) closed: bool,
+    /// Accepts that the loss of the region loses acknowledged changes. Among several regions, one needs this if it has
+    /// no standby, or if there is no witness. Default: false.
+    #[serde(default)]
+    pub(super) unprotected: bool,
 }
 
 /// `[witness]`.

@@ -6,8 +6,8 @@ use std::{
     path::Path,
 };
 
-use super::{GRPC, HTTP, PEER, QUIC, World, authority, file::Transport};
-use crate::config::{Alerts, Config, Log, Origins, Partner, Region, Router, Tls, Token};
+use super::{GRPC, HTTP, PEER, QUIC, World, authority, file::Transport, witness::Seat};
+use crate::config::{Alerts, Config, Log, Mesh, MeshRegion, Origins, Partner, Region, Router, Tls, Token};
 
 /// The nodes of the witness are far apart. This suits round trips of up to 100 ms, and still elects in time.
 const WITNESS_HEARTBEAT_MS: u64 = 300;
@@ -19,8 +19,8 @@ pub struct Machine {
     pub name: String,
     /// Its nodes that hold sessions, by the name of their data directory.
     pub nodes: BTreeMap<String, Config>,
-    /// Its node of the witness, if it has one.
-    pub witness: Option<Config>,
+    /// Its nodes of the witness, by the name of their data directory.
+    pub witnesses: BTreeMap<String, Config>,
     /// Its router, unless it belongs to no region.
     pub router: Option<Router>,
 }
@@ -29,7 +29,7 @@ impl Machine {
     /// Whether `up` gives this name to the data directory of a node, on any host of any world.
     #[must_use]
     pub fn is_directory_name(name: &str) -> bool {
-        name == "witness" || name.starts_with("sessions-")
+        ["witness", "witness-2", "witness-3"].contains(&name) || name.starts_with("sessions-")
     }
 }
 
@@ -58,9 +58,10 @@ impl World {
                 }
             }
         }
-        let witness = in_witness.map(|_| site.witness());
+        let seats = self.topology.witness_seats().into_iter().filter(|seat| seat.host == host);
+        let witnesses = seats.map(|seat| (seat.directory(), site.witness(&seat))).collect();
         let router = located.map(|(location, _)| site.router(location));
-        Ok(Machine { name: site.machine, nodes, witness, router })
+        Ok(Machine { name: site.machine, nodes, witnesses, router })
     }
 }
 
@@ -110,7 +111,9 @@ impl Site<'_> {
         let hosts = &regions[location].hosts;
         let mut config = self.member(world.shared.clone(), name, hosts, world.sessions_port(region));
         config.node.region = regions[region].number;
+        config.backup = world.backup(region);
         config.partner = self.partner(region, location);
+        config.mesh = self.mesh(location);
         // No node founds anything unasked: if the first owner loses its disk, it has to copy the present one.
         if config.partner.is_some() && hosts[0] == self.host {
             (config.node.standby, config.node.wait) = (true, true);
@@ -131,7 +134,6 @@ impl Site<'_> {
             false => world.url(host, port + GRPC),
         });
         let defaults = Partner::new(urls.collect());
-        let witness = world.urls(&topology.witness_hosts(), world.witness_port() + GRPC);
         Some(Partner {
             clusters: locations.len(),
             location: Some(location.to_owned()),
@@ -139,7 +141,7 @@ impl Site<'_> {
             congestion: topology.partner.congestion,
             token_env: world.token_variable().map(str::to_owned),
             ca: world.ca().map(Path::to_owned),
-            witness,
+            witness: self.witness_urls(location),
             witness_token_env: world.witness_token_variable().map(str::to_owned),
             rejoin: topology.partner.rejoin,
             name: format!("{}-{}", topology.world.name, topology.regions[region].number),
@@ -148,8 +150,36 @@ impl Site<'_> {
         })
     }
 
-    /// The node of the witness. It gets nothing with which sessions could be read.
-    fn witness(&self) -> Config {
+    /// The gRPC URLs of the witness, those in `location` first.
+    fn witness_urls(&self, location: &str) -> Vec<String> {
+        let (world, near) = (self.world, &self.world.topology.regions[location].hosts);
+        let mut seats = world.topology.witness_seats();
+        seats.sort_by_key(|seat| near.iter().all(|host| host != seat.host));
+        seats.iter().map(|seat| world.url(seat.host, world.witness_port(seat) + GRPC)).collect()
+    }
+
+    fn mesh(&self, location: &str) -> Option<Mesh> {
+        let (world, topology) = (self.world, &self.world.topology);
+        let home = topology.home().filter(|_| topology.regions.len() > 1)?;
+        let regions = topology.regions.iter().map(|(name, region)| {
+            let (locations, port) = (topology.locations(name), world.sessions_port(name) + GRPC);
+            let urls =
+                locations.iter().flat_map(|location| world.urls(&topology.regions[*location].hosts, port));
+            (name.clone(), MeshRegion { number: region.number, urls: urls.collect() })
+        });
+        Some(Mesh {
+            home: home.to_owned(),
+            keys: topology.world.keys.clone(),
+            witness: self.witness_urls(location),
+            token_env: world.token_variable().map(str::to_owned),
+            witness_token_env: world.witness_token_variable().map(str::to_owned),
+            ca: world.ca().map(Path::to_owned),
+            regions: regions.collect(),
+        })
+    }
+
+    /// A node of the witness. It gets nothing with which sessions could be read.
+    fn witness(&self, seat: &Seat<'_>) -> Config {
         let (world, shared) = (self.world, &self.world.shared);
         let token = world.witness_token_variable().map(|variable| Token {
             tenant: "default".into(),
@@ -168,7 +198,11 @@ impl Site<'_> {
         config.node.heartbeat_ms = WITNESS_HEARTBEAT_MS;
         config.node.insecure = shared.node.insecure;
         config.node.disk_free_min_mib = shared.node.disk_free_min_mib;
-        self.member(config, "witness", &world.topology.witness_hosts(), world.witness_port())
+        let mut config = self.member(config, &seat.directory(), &[], world.witness_port(seat));
+        let peer = |seat: &Seat<'_>| authority(seat.host, world.witness_port(seat) + PEER);
+        config.node.join = world.topology.witness_seats().iter().map(peer).collect();
+        config.node.name = seat.name();
+        config
     }
 
     fn router(&self, location: &str) -> Router {

@@ -3,11 +3,13 @@
 //! - **Invariant:** clusters and addresses depend on the file alone, so that machines agree without asking each other.
 //! - **Invariant:** adding a region with a higher number to three or more changes no existing cluster.
 
+mod backups;
 pub(super) mod file;
 mod machine;
 mod placement;
 #[cfg(test)]
 mod tests;
+mod witness;
 
 use std::{
     net::{IpAddr, SocketAddr},
@@ -19,7 +21,7 @@ use self::{
     file::{Topology, Transport},
     placement::PORTS_PER_REGION,
 };
-use super::{Config, Error, Tenant, Token, variables::Environment};
+use super::{Backup, Config, Error, Tenant, Token, variables::Environment};
 
 /// Offsets from the first port of a node.
 const HTTP: u16 = 0;
@@ -87,7 +89,7 @@ impl World {
         }
         for host in world.hosts() {
             let machine = world.machine(&host, Path::new(""))?;
-            for node in machine.nodes.values().chain(&machine.witness) {
+            for node in machine.nodes.values().chain(machine.witnesses.values()) {
                 node.check().map_err(|error| error.to_string())?;
             }
             machine.router.map_or(Ok(()), |router| router.check())?;
@@ -104,7 +106,29 @@ impl World {
     /// What is valid, but probably does not do what was meant.
     #[must_use]
     pub fn warnings(&self) -> Vec<String> {
-        [self.topology.warnings(), self.shared.warnings()].concat()
+        // The warnings about `[backup]` concern a region that has no store of its own, if there is one.
+        let backup = self.topology.regions.keys().map(|name| self.backup(name)).min_by_key(Option::is_some);
+        let shared = Config { backup: backup.flatten(), ..self.shared.clone() };
+        [self.topology.warnings(), self.store_warnings(), shared.warnings()].concat()
+    }
+
+    /// The settings for the backups of a region's sessions.
+    fn backup(&self, region: &str) -> Option<Backup> {
+        let (own, shared) = (self.topology.regions[region].backup.as_ref(), self.shared.backup.as_ref());
+        own.map(|own| own.over(shared)).or_else(|| shared.cloned())
+    }
+
+    fn store_warnings(&self) -> Vec<String> {
+        let (topology, mut warnings) = (&self.topology, Vec::new());
+        let stores = topology.regions.keys().filter_map(|name| Some((name.as_str(), self.backup(name)?.to)));
+        let stores: Vec<_> = stores.collect();
+        for (tenant, residency) in &topology.tenants {
+            let allowed = residency.regions.as_slice();
+            let mut usable: Vec<&str> = allowed.iter().map(String::as_str).collect();
+            usable.retain(|name| topology.standbys_outside(name, allowed).is_empty());
+            warnings.extend(backups::shared_store_warnings(tenant, (&usable, allowed), &stores));
+        }
+        warnings
     }
 
     /// The nodes of every region, from the lowest number.
@@ -122,7 +146,8 @@ impl World {
     /// The HTTP URLs of the nodes of the witness; none if there is no witness.
     #[must_use]
     pub fn witness_urls(&self) -> Vec<String> {
-        self.urls(&self.topology.witness_hosts(), self.witness_port() + HTTP)
+        let seats = self.topology.witness_seats();
+        seats.iter().map(|seat| self.url(seat.host, self.witness_port(seat) + HTTP)).collect()
     }
 
     /// The certificate authority of the nodes of all regions, if they have certificates.
@@ -161,7 +186,9 @@ impl World {
         let all = tokens.chain(keys).chain(redis).chain(fixed).chain(found);
         let all = all.chain(self.shared.auth.router_secret_env.as_deref());
         let all = all.chain(self.shared.audit.iter().flat_map(super::Audit::secret_variables));
-        let all = all.chain(self.shared.backup.iter().filter_map(|backup| backup.signing_key_env.as_deref()));
+        let signing = self.topology.regions.keys().filter_map(|name| self.backup(name)?.signing_key_env);
+        let signing: std::collections::BTreeSet<String> = signing.collect();
+        let all = all.chain(signing.iter().map(String::as_str));
         let all = all.chain(self.shared.secrets.credential_variables());
         let named: Vec<&str> = all.filter(|name| Some(*name) != self.witness_token_variable()).collect();
         // A reference may name a variable, and the value that follows a secret is as confidential as the present one.
@@ -194,11 +221,13 @@ impl World {
         self.topology.world.port + PORTS_PER_REGION * self.topology.regions[region].number
     }
 
-    fn witness_port(&self) -> u16 {
-        self.topology.world.port + WITNESS
+    fn witness_port(&self, seat: &witness::Seat<'_>) -> u16 {
+        seat.port(self.topology.world.port + WITNESS)
     }
 
-    fn url(&self, host: &str, port: u16) -> String {
+    /// The HTTP or gRPC URL of a port on a host.
+    #[must_use]
+    pub fn url(&self, host: &str, port: u16) -> String {
         let scheme = if self.shared.tls.is_some() { "https" } else { "http" };
         format!("{scheme}://{}", authority(host, port))
     }

@@ -1,4 +1,4 @@
-//! Decides where the standbys and the witness of a world run, and which regions a tenant can use.
+//! Decides where the standbys of a world run, and which regions a tenant can use.
 
 use std::{collections::BTreeMap, net::IpAddr};
 
@@ -9,7 +9,6 @@ use crate::config::router::{check_home_and_keys, check_name};
 pub(super) const PORTS_PER_REGION: u16 = 100;
 /// The most clusters that can hold the same sessions.
 const CLUSTERS_MAX: usize = 3;
-const WITNESS_NODES: usize = 3;
 
 impl Topology {
     /// Checks that all names and numbers are valid, and refer to something. The other methods rely on that.
@@ -41,6 +40,7 @@ impl Topology {
         for (name, tenant) in &self.tenants {
             self.check_known(&tenant.regions).map_err(|error| format!("tenants.{name}.regions: {error}"))?;
         }
+        self.regions.keys().try_for_each(|name| self.check_protection(name))?;
         let is_closed = self.regions.iter().map(|(name, region)| (name.as_str(), region.closed)).collect();
         check_home_and_keys(&is_closed, self.home(), self.world.keys.as_deref())
             .map_err(|error| format!("world.{error}"))
@@ -73,6 +73,28 @@ impl Topology {
         Ok(())
     }
 
+    /// Refuses a region whose changes could not wait for a second one, unless the file accepts that.
+    fn check_protection(&self, name: &str) -> Result<(), String> {
+        let lack = if self.standbys(name).is_empty() {
+            Some(("it has no standby", "name one in `standbys`"))
+        } else if self.witness_hosts().is_empty() {
+            Some(("there is no witness", "add a third region, or [witness] with hosts in three places"))
+        } else {
+            None
+        };
+        match (lack, self.regions[name].unprotected) {
+            (Some((cause, remedy)), false) if self.regions.len() > 1 => Err(format!(
+                "regions.{name}: {cause}, so its loss would lose acknowledged changes: {remedy}, or accept that \
+                 with `unprotected = true`"
+            )),
+            (None, true) => Err(format!(
+                "regions.{name}.unprotected: the region has a standby and a witness, so remove this; sessions that \
+                 should not wait for another region can have `durability: local`"
+            )),
+            _ => Ok(()),
+        }
+    }
+
     fn check_known(&self, names: &[String]) -> Result<(), String> {
         if let Some(name) = names.iter().find(|name| !self.regions.contains_key(*name)) {
             let known: Vec<&str> = self.regions.keys().map(String::as_str).collect();
@@ -88,7 +110,7 @@ impl Topology {
         regions
     }
 
-    /// The region that holds schedules, memory and locks; `None` only if there is no region.
+    /// The region that holds the schedules; `None` only if there is no region.
     pub(super) fn home(&self) -> Option<&str> {
         self.world.home.as_deref().or_else(|| self.by_number().first().map(|(name, _)| *name))
     }
@@ -119,18 +141,6 @@ impl Topology {
     /// The regions in which a cluster holds the sessions of a region: that one first, then its standbys.
     pub(super) fn locations<'a>(&'a self, name: &'a str) -> Vec<&'a str> {
         std::iter::once(name).chain(self.standbys(name)).collect()
-    }
-
-    /// The hosts of the witness; none if there is no witness.
-    pub(super) fn witness_hosts(&self) -> Vec<String> {
-        match &self.witness {
-            Some(witness) => witness.hosts.clone(),
-            None if self.regions.len() < WITNESS_NODES => Vec::new(),
-            None => {
-                let regions = self.by_number().into_iter().take(WITNESS_NODES);
-                regions.filter_map(|(_, region)| region.hosts.first().cloned()).collect()
-            }
-        }
     }
 
     /// The standbys of a region that are not among the allowed ones.

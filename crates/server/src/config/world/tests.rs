@@ -1,3 +1,5 @@
+use std::collections::BTreeSet;
+
 use super::*;
 use crate::config::Router;
 
@@ -19,8 +21,8 @@ fn nine_hosts_get_processes_that_agree() {
     assert_eq!((world.hosts().len(), world.topology.warnings()), (9, Vec::new()));
     let machines: Vec<Machine> = world.hosts().iter().map(|host| machine(&world, host)).collect();
     let nodes = || machines.iter().flat_map(|machine| machine.nodes.values());
-    let witnesses = || machines.iter().filter_map(|machine| machine.witness.as_ref());
-    assert_eq!((nodes().count(), witnesses().count()), (27, 3));
+    let witnesses = || machines.iter().flat_map(|machine| machine.witnesses.values());
+    assert_eq!((nodes().count(), witnesses().count()), (27, 9));
     assert_eq!(nodes().filter(|config| config.node.wait).count(), 9, "one in each cluster");
     for config in nodes().chain(witnesses()) {
         let written = Config::parse(&toml::to_string(config).unwrap()).unwrap();
@@ -46,7 +48,9 @@ fn nine_hosts_get_processes_that_agree() {
         partners.sort();
         assert_eq!((&config.node.join, urls), (&peers, partners));
         let witness = witnesses().map(|other| format!("https://{}", address(other, other.node.grpc.port())));
-        assert_eq!(own.witness, witness.collect::<Vec<_>>());
+        assert_eq!(own.witness.iter().cloned().collect::<BTreeSet<_>>(), witness.collect());
+        assert!(own.witness[0].contains(own.location.as_deref().unwrap()), "the nearest first");
+        assert_eq!(config.mesh.as_ref().unwrap().witness, own.witness);
     }
     let second = machine(&world, "us-2.example.com");
     let router: Router = toml::from_str(&toml::to_string(&second.router.unwrap()).unwrap()).unwrap();
@@ -62,7 +66,7 @@ fn the_witness_shares_no_token_with_the_other_clusters() {
     let first = machine(&world, "eu-1.example.com");
     let variables =
         |config: &Config| config.tokens.iter().map(|token| token.token_env.clone()).collect::<Vec<_>>();
-    let witness = first.witness.unwrap();
+    let witness = first.witnesses["witness"].clone();
     assert_eq!(variables(&witness), ["ORCHESTRA_WITNESS_TOKEN"]);
     assert!(witness.backup.is_none() && witness.redis.is_none());
     assert_eq!(variables(&first.nodes["sessions-eu"]), ["API_TOKEN", "ORCHESTRA_PARTNER_TOKEN"]);
@@ -80,15 +84,18 @@ fn the_nodes_of_a_host_have_their_own_audit_files_and_only_they_have_the_keys() 
 }
 
 #[test]
-fn a_fourth_region_changes_no_existing_node() {
+fn a_fourth_region_only_adds_its_addresses_to_the_existing_nodes() {
     let (before, after) = (world(""), world(FOURTH));
     assert_ne!(before.hash, after.hash);
     for host in before.hosts() {
         let (old, new) = (machine(&before, &host), machine(&after, &host));
         let pairs = old.nodes.iter().map(|(name, config)| (config, &new.nodes[name]));
-        for (old, new) in pairs.chain(old.witness.iter().zip(&new.witness)) {
+        for (old, new) in pairs.chain(old.witnesses.values().zip(new.witnesses.values())) {
             let mut expected = old.clone();
             expected.node.world = Some(after.hash.clone());
+            if let Some((expected, new)) = expected.mesh.as_mut().zip(new.mesh.as_ref()) {
+                expected.regions.insert("sa".into(), new.regions["sa"].clone());
+            }
             assert_eq!(&expected, new);
         }
     }
@@ -102,7 +109,7 @@ fn standbys_are_named_or_the_nearest() {
     assert_eq!(standbys(""), "ap us");
     assert_eq!(standbys("coordinates = [-23.5, -46.6]"), "us eu");
     assert_eq!(standbys("standbys = ['eu']"), "eu");
-    let alone = machine(&world(&format!("{FOURTH}standbys = []")), "sa-1.example.com");
+    let alone = machine(&world(&format!("{FOURTH}standbys = []\nunprotected = true")), "sa-1.example.com");
     assert!(alone.nodes["sessions-sa"].partner.is_none());
 }
 
@@ -111,6 +118,20 @@ fn a_tenant_gets_the_regions_that_keep_all_copies_within_its_list() {
     let world = world(&format!("{FOURTH}standbys = ['us']\n[tenants.default]\nregions = ['us', 'sa']"));
     assert_eq!(world.shared.tenants["default"].regions, [4]);
     assert_eq!(world.topology.warnings(), ["tenants.default cannot use us, which is copied to eu and ap"]);
+}
+
+#[test]
+fn a_region_can_keep_its_backups_apart() {
+    let kept = format!("{FOURTH}standbys = ['us']\n[tenants.default]\nregions = ['us', 'sa']\n");
+    let kept = format!("{kept}[backup]\nto = 's3://all'\nevery_minutes = 5\n");
+    let [warning] = &world(&kept).store_warnings()[..] else { panic!("expected one warning") };
+    assert!(warning.contains("set regions.sa.backup.to"), "{warning}");
+
+    let apart = world(&format!("{kept}[regions.sa.backup]\nto = 's3://sa'\nkeep = 7"));
+    assert!(apart.store_warnings().is_empty());
+    let (nodes, shared) = (machine(&apart, "us-1.example.com").nodes, apart.shared.backup.clone().unwrap());
+    assert_eq!(nodes["sessions-us"].backup.as_ref(), Some(&shared));
+    assert_eq!(nodes["sessions-sa"].backup, Some(Backup { to: "s3://sa".into(), keep: 7, ..shared }));
 }
 
 #[test]
@@ -126,6 +147,8 @@ fn only_the_meaning_of_the_file_is_hashed() {
 fn two_regions_on_one_machine_use_tcp_and_have_no_witness() {
     let text = "[world]\nname = 'w'\nport = 9000\n[log]\ndirectory = 'logs'\n\
                 [regions.a]\nnumber = 1\nhosts = ['127.0.1.1']\n[regions.b]\nnumber = 2\nhosts = ['::1']";
+    assert!(World::parse(text).unwrap_err().starts_with("regions.a: there is no witness, so its loss"));
+    let text = &text.replace("number", "unprotected = true\nnumber");
     let world = World::parse(text).unwrap();
     assert!(world.warnings()[0].starts_with("there is no witness"));
     let config = &machine(&world, "127.0.1.1").nodes["sessions-b"];
@@ -158,6 +181,8 @@ fn mistakes_are_named() {
         (fourth("standbys = ['sa']"), "regions.sa.standbys: expected up to two regions other than sa"),
         (fourth("standbys = ['eu', 'eu']"), "eu is listed twice"),
         (fourth("coordinates = [100, 0]"), "regions.sa.coordinates: expected a latitude"),
+        (fourth("standbys = []"), "regions.sa: it has no standby, so its loss would lose"),
+        (fourth("unprotected = true"), "regions.sa.unprotected: the region has a standby and a witness"),
         (fourth("closed = true"), "world.keys: sa is closed"),
         (setting("port = 65535"), "world.port: expected 1 to"),
         (setting("witness_token_env = 'API_TOKEN'"), "the witness needs one of its own"),

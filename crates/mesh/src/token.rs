@@ -4,7 +4,7 @@ use std::{fmt, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
-use tonic::metadata::AsciiMetadataValue;
+use tonic::{Request, metadata::AsciiMetadataValue};
 
 /// How long a token is used before it is read again. It may be in a file, and calls are frequent.
 const REREAD_AFTER: Duration = Duration::from_secs(1);
@@ -31,7 +31,7 @@ impl Bearer {
         Ok(Self { read: Arc::new(read), last })
     }
 
-    pub(crate) fn current(&self) -> AsciiMetadataValue {
+    fn current(&self) -> AsciiMetadataValue {
         let mut last = self.last.lock();
         if last.1.elapsed() >= REREAD_AFTER {
             let value = (self.read)().unwrap_or_else(|_| last.0.clone());
@@ -45,6 +45,15 @@ impl fmt::Debug for Bearer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Bearer").finish_non_exhaustive()
     }
+}
+
+/// A request with a token, if there is one.
+pub fn authorized<T>(message: T, token: Option<&Bearer>) -> Request<T> {
+    let mut request = Request::new(message);
+    if let Some(token) = token {
+        request.metadata_mut().insert("authorization", token.current());
+    }
+    request
 }
 
 #[cfg(test)]
