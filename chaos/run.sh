@@ -42,10 +42,16 @@ case ${1:-} in
       chaos suite $scenario --seeds "$(seeds 5)" --nodes 3 --seconds 0 --out "$out/$scenario" --resume
     done
     ;;
-  regions) ## 10 seeds of `chaos world`, and 20 of every fault between regions: SECONDS=n OTHER=program of another release.
+  world) ## Takes a world through 20 seeds of faults, an upgrade, the move back, and the loss of a region and a host.
+    previous=$(deploy/dev/previous.sh)
     build
-    chaos world --seeds "$(seeds 9)" --nodes 1 --out "$out/world"
-    chaos world --seed $((seed + 9)) --nodes 3 --out "$out/world-3-nodes"
+    chaos world --seeds "$(seeds 20)" --jobs 2 --out "$out/world"
+    chaos world --seed "$seed" --previous "$previous" --out "$out/world-upgrade"
+    chaos world --seed "$seed" --faults kill,rest --out "$out/world-rest"
+    chaos world --seed "$seed" --nodes 3 --faults kill-region-and-host,lose-disk,stop --out "$out/world-3-nodes"
+    ;;
+  regions) ## 20 seeds of every fault between regions that are set up by hand: SECONDS=n OTHER=program of another release.
+    build
     for scenario in regions geo; do
       chaos suite $scenario --seeds "$(seeds 20)" --nodes 3 --seconds "$seconds" --out "$out/$scenario" --resume \
         ${OTHER:+--other-release "$OTHER"}

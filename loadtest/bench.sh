@@ -11,13 +11,13 @@ case ${1:-} in
     build_optimized
     loadtest bench --only "${ONLY:-}"
     ;;
-  regions) ## Measures replication and takeovers over emulated links. Needs root.
+  regions) ## Measures replication and a world's targets over emulated links: STEADY=seconds without a takeover. Needs root.
     build_optimized
     "$programs/chaos" link --steps 3000 --seconds 30
     "$programs/chaos" link --backlog 100 --loss 0 --mbit 100 --queue 50
     "$programs/chaos" link --backlog 100 --loss 0 --mbit 40 --queue 320
     "$programs/chaos" moves
-    "$programs/chaos" takeover
+    "$programs/chaos" targets --steady-seconds "${STEADY:-60}"
     ;;
   previous) ## Compares the throughput with that of the previous release, in alternation.
     deploy/dev/setup.sh

@@ -34,8 +34,8 @@ const SAMPLE: usize = 50;
 /// Name of the workflow.
 pub(crate) const NAME: &str = "kept";
 /// A completed step, then one that waits: a surviving session can continue.
-const WORKFLOW: &str = "name: kept\nsteps:\n  - {id: first, value: 'input.n'}\n  - {id: gate, wait: {signal: go}}\n  \
-     - {id: last, value: 'steps.gate.output'}\n";
+const WORKFLOW: &str = "name: kept\ndurability: local\nsteps:\n  - {id: first, value: 'input.n'}\n  \
+     - {id: gate, wait: {signal: go}}\n  - {id: last, value: 'steps.gate.output'}\n";
 
 /// An acknowledged session.
 #[derive(Debug, Clone)]

@@ -5,9 +5,9 @@
 //! |---|---|
 //! | `cluster/` | faults of nodes and of whole regions under load, and the checks of the recorded history |
 //! | `cluster/figures/` | an oracle for service levels and cost, after each kind of fault |
-//! | `world/` | regions as one system, seen through their routers |
+//! | `world/` | a world under `up`: its faults, its upgrade and its benchmark |
 //! | `sizes/` | one large session |
-//! | `launcher/` | starts the processes of several regions |
+//! | `launcher/` | starts the processes of regions that are set up by hand |
 //! | `net/` | a switch in user space between TUN devices |
 //! | `disk/` | a file system in memory that can lose power |
 //! | `../scenarios/` | which faults a run injects |
@@ -36,7 +36,7 @@ mod net;
 mod noise;
 mod pair;
 pub mod poison;
-pub use net::packets_per_second;
+pub use net::{UNSUPPORTED, packets_per_second};
 pub use pair::{Shape, Transport};
 mod relay;
 pub mod report;

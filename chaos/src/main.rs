@@ -4,8 +4,8 @@ use std::{io::Write as _, path::PathBuf, process::ExitCode, time::Duration};
 
 use anyhow::Context as _;
 use chaos::{
-    Shape, Transport, backlog,
-    cluster::{self, Fault, figures, takeover},
+    Shape, Transport, UNSUPPORTED, backlog,
+    cluster::{self, Fault, figures},
     crash, drill, link, majority, moves,
     mutants::{self, MutantResult},
     packets_per_second, poison,
@@ -17,9 +17,6 @@ use chaos::{
 };
 use clap::{Parser, Subcommand};
 use tokio::signal::unix::{SignalKind, signal};
-
-/// Why there is no emulated network.
-const UNSUPPORTED: &str = "not supported on this machine: requires root and /dev/net/tun";
 
 #[derive(Debug, Parser)]
 #[command(name = "chaos", version)]
@@ -88,7 +85,7 @@ enum Command {
         #[arg(long, value_name = "FILE")]
         other_release: Option<PathBuf>,
     },
-    /// Drains, loses and brings back regions, while workers, schedules, locks, memory and streams use their routers.
+    /// Runs a world with default settings through losses of regions, links, disks and power, or through an upgrade.
     World(world::Suite),
     /// Recomputes counts, cost, percentiles and downtime after each kind of fault, and compares them with all reports.
     Figures(figures::Options),
@@ -96,9 +93,9 @@ enum Command {
     Sizes(sizes::Options),
     /// Runs a session with a long history, exports it, and compares its import event by event.
     Events(sizes::events::Options),
-    /// Puts load on an existing cluster and checks what its clients see. Injects no faults: that is up to you.
+    /// Puts load on an existing cluster or world and checks what its clients see. Injects no faults: that is up to you.
     Check {
-        /// URLs of the nodes, comma-separated.
+        /// URLs of the nodes, or of routers, comma-separated.
         #[arg(long, value_delimiter = ',', required = true)]
         endpoints: Vec<String>,
         /// A token with `admin = true`, if the cluster uses tokens.
@@ -226,12 +223,8 @@ enum Command {
         #[arg(long, default_value_t = 5)]
         runs: usize,
     },
-    /// Kills one of three regions with `geo` sessions in flight. Fails if one is lost, or not completed within 15 s.
-    Takeover {
-        /// Range of seeds, one run each: first..last.
-        #[arg(long, value_parser = seeds, default_value = "1..6")]
-        seeds: (u64, u64),
-    },
+    /// Measures starts, chat messages, throughput and takeovers in a world with 80 ms between its regions.
+    Targets(world::targets::Options),
     /// Runs a map of 100 items against vendors that fail in every way.
     Vendor {
         /// Seed for the faults.
@@ -352,7 +345,7 @@ async fn run(command: Command) -> anyhow::Result<ExitCode> {
             print(&moves::measure(&shape, runs).await?.context(UNSUPPORTED)?);
             return Ok(ExitCode::SUCCESS);
         }
-        Command::Takeover { seeds } => return measure_takeovers(seeds).await,
+        Command::Targets(options) => Box::pin(world::targets::run(options)).await?,
         Command::Figures(options) => figures::run(options).await?,
         Command::Sizes(options) => sizes::run(options).await?,
         Command::Events(options) => sizes::events::run(options).await?,
@@ -374,20 +367,6 @@ async fn lose_majorities(
         failed += usize::from(!verdict.passed());
     }
     Ok(if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
-}
-
-async fn measure_takeovers((first, last): (u64, u64)) -> anyhow::Result<ExitCode> {
-    let (mut acknowledged, mut slowest) = (Vec::new(), Duration::ZERO);
-    for seed in first..=last {
-        let measured = takeover::measure(seed).await?.context(UNSUPPORTED)?;
-        print(&format!("seed {seed}: {measured}"));
-        slowest = slowest.max(measured.completed);
-        acknowledged.extend(measured.acknowledged);
-    }
-    acknowledged.sort_unstable();
-    let [p50, p99] = [50, 99].map(|percent| acknowledged[(acknowledged.len() - 1) * percent / 100]);
-    print(&format!("starts acknowledged after {p50:.0?} (p99 {p99:.0?}); slowest takeover {slowest:.1?}"));
-    Ok(if slowest <= takeover::TARGET { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 /// How a standby follows its owner under load or, with `backlog`, catches up.

@@ -113,7 +113,7 @@ pub(super) async fn judge(
     let (urls, mut verdict) = (cluster.urls(), Verdict::default());
     let judged = async {
         let fired = judge_clients(&urls, load, fired, &mut verdict).await?;
-        judge_replicas(&urls[0], load, &mut verdict).await;
+        judge_replicas(&urls[0], None, load, &mut verdict).await;
         judge_faults(load, vendor, options, &fired, &mut verdict).await
     };
     if let Err(error) = judged.await {
@@ -230,14 +230,15 @@ async fn judge_sessions(urls: &[String], load: &Load, verdict: &mut Verdict) {
     lines.push(format!("sessions acknowledged {}, finished {finished}", acknowledged.len()));
 }
 
-/// Compares the replicas of a cluster row by row.
-pub(super) async fn judge_replicas(url: &str, load: &Load, verdict: &mut Verdict) {
-    match load.verify(url).await {
+/// Compares the replicas of a cluster row by row: at a router, of the one that owns the sessions of `region`.
+pub(super) async fn judge_replicas(url: &str, region: Option<&str>, load: &Load, verdict: &mut Verdict) {
+    let of = region.map(|region| format!(" of {region}")).unwrap_or_default();
+    match load.verify(url, region).await {
         Ok(verified) if verified["equal"] == true => {
-            verdict.lines.push("all replicas are identical, every row was read".to_owned());
+            verdict.lines.push(format!("all replicas{of} are identical, every row was read"));
         }
-        Ok(verified) => verdict.violations.push(format!("replicas differ: {verified}")),
-        Err(error) => verdict.violations.push(format!("cannot compare the replicas: {error:#}")),
+        Ok(verified) => verdict.violations.push(format!("replicas{of} differ: {verified}")),
+        Err(error) => verdict.violations.push(format!("cannot compare the replicas{of}: {error:#}")),
     }
 }
 

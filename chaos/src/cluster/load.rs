@@ -338,10 +338,17 @@ impl Load {
     }
 
     /// Compares all replicas and reads every stored row. Returns the cluster's response.
-    pub(super) async fn verify(&self, url: &str) -> anyhow::Result<Value> {
+    pub(super) async fn verify(&self, url: &str, region: Option<&str>) -> anyhow::Result<Value> {
         let request = self.http.post(format!("{url}/v1/cluster/verify")).timeout(VERIFY_TIMEOUT);
-        let response = request.json(&json!({"scrub": true})).send().await?;
+        let response = in_region(request, region).json(&json!({"scrub": true})).send().await?;
         Ok(response.error_for_status()?.json().await?)
+    }
+
+    /// The regions behind a router, or a single `None` for a node.
+    pub(super) async fn regions(&self, url: &str) -> Vec<Option<String>> {
+        let list = self.get_with_retries(url, "/v1/regions").await.unwrap_or_default();
+        let name = |region: &Value| region["name"].as_str().map(str::to_owned);
+        list["regions"].as_array().map_or_else(|| vec![None], |regions| regions.iter().map(name).collect())
     }
 
     /// Cancels the registers, which would otherwise wait forever.
@@ -364,6 +371,11 @@ impl Load {
         let response = send_with_retries(&self.http, &format!("{url}{path}"), DEADLINE).await?;
         Ok(response.error_for_status()?.json().await?)
     }
+}
+
+/// Names the region that a router has to ask, if there is one.
+pub(super) fn in_region(request: reqwest::RequestBuilder, region: Option<&str>) -> reqwest::RequestBuilder {
+    region.into_iter().fold(request, |request, region| request.header("orchestra-region", region))
 }
 
 /// Sends a GET request, and repeats it for up to `retry_for` while the response is 503. Returns the last response.

@@ -41,7 +41,6 @@ use testkit::{Cluster, WithLogs as _, free_address};
 pub use faults::Fault;
 pub(crate) use redis::Redis;
 pub use redis::RedisKind;
-pub use regions::takeover;
 
 use crate::{
     Verdict,
@@ -192,7 +191,7 @@ async fn run_in_one(options: &Options) -> anyhow::Result<Run> {
     let clients = Arc::clone(&load).run(&options.scenario);
     let poll_counters = Arc::new(PollCounters::default());
     let (polled, counters) = (Arc::clone(&load), Arc::clone(&poll_counters));
-    let polling = tokio::spawn(async move { watch::watch(&polled, &counters).await });
+    let polling = tokio::spawn(async move { watch::watch(&polled, &[None], &counters).await });
     let injected = faults::inject(&mut cluster, &load, options, &testbed, &vendor).await;
     load.stop();
     agents.stop();
@@ -300,7 +299,7 @@ pub(crate) fn program_digest(options: &Options) -> anyhow::Result<String> {
 /// Options of a check of an existing cluster.
 #[derive(Debug, Clone)]
 pub struct Check {
-    /// The URLs of its nodes.
+    /// The URLs of its nodes, or of the routers of a world.
     pub endpoints: Vec<String>,
     /// A token of a tenant, with `admin = true` to compare replicas as well.
     pub token: Option<String>,
@@ -331,10 +330,11 @@ pub async fn check(check: &Check) -> anyhow::Result<Run> {
         deadline: load::DEADLINE,
     };
     let load = Arc::new(Load::start(target, check.seed).await?);
+    let regions = load.regions(&urls[0]).await;
     let clients = Arc::clone(&load).run(&Scenario::of("check", Vec::new()));
     let poll_counters = Arc::new(PollCounters::default());
-    let (polled, counters) = (Arc::clone(&load), Arc::clone(&poll_counters));
-    let polling = tokio::spawn(async move { watch::watch(&polled, &counters).await });
+    let (polled, counters, asked) = (Arc::clone(&load), Arc::clone(&poll_counters), regions.clone());
+    let polling = tokio::spawn(async move { watch::watch(&polled, &asked, &counters).await });
     tokio::time::sleep(Duration::from_secs(check.seconds)).await;
     load.stop();
     for client in clients {
@@ -344,7 +344,9 @@ pub async fn check(check: &Check) -> anyhow::Result<Run> {
     let mut verdict = Verdict::default();
     let judged = async {
         judge::judge_clients(&urls, &load, Ok(()), &mut verdict).await?;
-        judge::judge_replicas(&urls[0], &load, &mut verdict).await;
+        for region in &regions {
+            judge::judge_replicas(&urls[0], region.as_deref(), &load, &mut verdict).await;
+        }
         load.clean_up().await
     };
     match judged.await {

@@ -1,4 +1,5 @@
-//! Polls every node: terms, committed and applied positions only grow, and each term has one leader.
+//! Polls every node: terms, committed and applied positions only grow, and each term has one leader. A router answers
+//! with a node of some region's owner, so each cluster is judged by itself.
 
 use std::{
     collections::BTreeMap,
@@ -8,7 +9,7 @@ use std::{
 
 use serde_json::Value;
 
-use super::load::Load;
+use super::load::{Load, in_region};
 
 const INTERVAL: Duration = Duration::from_millis(100);
 /// Timeout of a poll; the node is polled again later.
@@ -71,20 +72,25 @@ pub(super) struct PollCounters {
     pub(super) leader_changes: AtomicU64,
 }
 
-/// Polls until the load has stopped, and once more to see the last changes.
-pub(super) async fn watch(load: &Load, counters: &PollCounters) {
-    let mut seen = Seen::default();
+/// Polls until the load has stopped, and once more to see the last changes. `regions` are those to ask for at each URL.
+pub(super) async fn watch(load: &Load, regions: &[Option<String>], counters: &PollCounters) {
+    let mut clusters = BTreeMap::<String, Seen>::new();
     loop {
         let is_last = load.has_stopped();
         for url in load.urls() {
-            let response = tokio::time::timeout(POLL_TIMEOUT, load.get(&url, "/v1/cluster")).await;
-            let Ok(Ok(status)) = response else { continue };
-            for violation in seen.check(&status) {
-                load.record_violation(violation);
+            for region in regions {
+                let request = in_region(load.http.get(format!("{url}/v1/cluster")), region.as_deref());
+                let poll =
+                    async { request.timeout(POLL_TIMEOUT).send().await?.error_for_status()?.json().await };
+                let Ok::<Value, _>(status) = poll.await else { continue };
+                let cluster = format!("{} {}", status["region"], status["cluster"]);
+                for violation in clusters.entry(cluster).or_default().check(&status) {
+                    load.record_violation(violation);
+                }
+                counters.polls.fetch_add(1, Ordering::Relaxed);
             }
-            counters.polls.fetch_add(1, Ordering::Relaxed);
-            counters.leader_changes.store(seen.leader_changes(), Ordering::Relaxed);
         }
+        counters.leader_changes.store(clusters.values().map(Seen::leader_changes).sum(), Ordering::Relaxed);
         if is_last {
             return;
         }

@@ -1,7 +1,7 @@
 //! Starts regions on this machine, and stops, suspends and restarts their processes.
 //!
 //! Every process gets a configuration of its own, as in a deployment by hand. A world file would fix the addresses, but
-//! runs need to choose them: each node may have a network namespace, or be reached through a relay.
+//! runs need to choose them: each node has a network namespace of its own.
 
 mod hosts;
 mod layout;
@@ -77,7 +77,7 @@ impl Router {
 pub(crate) struct Deployment {
     /// The first owner of each region, by region, and then the standbys.
     pub(crate) holders: Vec<Holder>,
-    /// One node outside the regions, or one in each.
+    /// One node in each region, and with two regions one in a third place.
     pub(crate) witness: Cluster,
     /// The routers, by location.
     pub(crate) routers: Vec<Router>,
@@ -93,7 +93,7 @@ impl Deployment {
         for Holder { cluster, .. } in self.holders.iter_mut().filter(|holder| holder.location == location) {
             cluster.members().into_iter().try_for_each(|node| call(cluster, node))?;
         }
-        if self.witness.members().len() > 1 { call(&mut self.witness, location) } else { Ok(()) }
+        call(&mut self.witness, location)
     }
 
     /// Kills everything in a location with SIGKILL.

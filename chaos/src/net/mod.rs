@@ -18,6 +18,8 @@ pub(crate) use switch::{Host, Link, Switch, Traffic};
 
 use namespace::Namespace;
 
+/// Why there is no emulated network.
+pub const UNSUPPORTED: &str = "not supported on this machine: requires root and /dev/net/tun";
 /// The host of this process, which runs the clients, workers and vendors.
 const THIS_PROCESS: Host = 1;
 /// The host of node 0.
@@ -104,6 +106,11 @@ impl Network {
     /// The token that the nodes require from clients.
     pub(crate) fn token(&self) -> &str {
         &self.token
+    }
+
+    /// The ids of the processes that run on a node. Nodes count in the order in which they were added.
+    pub(crate) fn processes(&self, node: usize) -> anyhow::Result<Vec<i32>> {
+        self.namespaces[node].processes()
     }
 
     /// Creates the namespace and the device of a node.

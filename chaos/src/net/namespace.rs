@@ -30,6 +30,11 @@ impl Namespace {
         ip(&["link", "set", device, "netns", &self.0]).map(drop)
     }
 
+    /// The ids of the processes in the namespace.
+    pub(super) fn processes(&self) -> anyhow::Result<Vec<i32>> {
+        Ok(ip(&["netns", "pids", &self.0])?.lines().map(str::parse).collect::<Result<_, _>>()?)
+    }
+
     /// Command prefix that runs a program in the namespace.
     pub(super) fn command(&self) -> Vec<String> {
         ["ip", "netns", "exec", &self.0].map(str::to_owned).to_vec()

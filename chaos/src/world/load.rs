@@ -2,138 +2,204 @@
 
 use std::{
     cell::{Cell, RefCell},
-    collections::BTreeMap,
-    net::SocketAddr,
+    collections::{BTreeMap, BTreeSet},
     time::Duration,
 };
 
-use anyhow::Context as _;
-use reqwest::{Client, Method, RequestBuilder};
+use anyhow::{Context as _, ensure};
+use ids::SessionId;
+use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
+use reqwest::Client;
 use serde_json::Value;
-use testkit::{
-    free_address,
-    history::{Action, History, Outcome},
-};
+use testkit::history::{Action, History, Outcome};
+use tokio::time::sleep;
+use tonic::transport::{Certificate, ClientTlsConfig, Endpoint};
 
-use super::wait::until;
+use super::{
+    call::{Answer, Call, text},
+    hosts::Access,
+    wait::{POLL, until},
+};
 use crate::launcher::NAMES;
 
 /// Timeout of one attempt of a call.
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// The state of the clients. Routers are numbered like their regions.
+/// The state of the clients. They name a router by the number of its region, and these numbers wrap around.
 pub(super) struct Load {
     pub(super) http: Client,
-    pub(super) routers: [SocketAddr; 3],
-    /// The acknowledged starts, each with the time of all its attempts.
+    pub(super) access: Access,
+    /// Every attempt of a call.
     pub(super) history: History,
-    /// The router that is down. Clients avoid it, as a load balancer would.
-    pub(super) lost_router: Cell<Option<usize>>,
-    /// Grows when a loss begins and when its takeovers are done, so it is odd in between.
-    pub(super) loss_phase: Cell<u32>,
+    /// The hosts that are down. Clients avoid their routers, as a load balancer would.
+    pub(super) down: RefCell<BTreeSet<usize>>,
+    /// False while the world has the feature level of the previous release.
+    pub(super) is_finalized: Cell<bool>,
     pub(super) has_stopped: Cell<bool>,
+    random: RefCell<StdRng>,
     counts: RefCell<BTreeMap<&'static str, u64>>,
 }
 
+/// The region in the id of a session.
+pub(super) fn region_of(id: &str) -> anyhow::Result<usize> {
+    let number = id.parse::<SessionId>().map_err(|error| anyhow::anyhow!("{id}: {error}"))?.region().0;
+    let region = usize::from(number).checked_sub(1).filter(|region| *region < NAMES.len());
+    region.with_context(|| format!("{id} is of no region"))
+}
+
 impl Load {
-    pub(super) fn new() -> anyhow::Result<Self> {
+    pub(super) fn new(access: Access, seed: u64) -> anyhow::Result<Self> {
         Ok(Self {
-            http: testkit::client(None, None)?.build()?,
-            routers: [free_address()?, free_address()?, free_address()?],
+            http: testkit::client(Some(&access.token), Some(&access.ca))?.no_proxy().build()?,
+            access,
             history: History::default(),
-            lost_router: Cell::new(None),
-            loss_phase: Cell::new(0),
+            down: RefCell::default(),
+            is_finalized: Cell::new(true),
             has_stopped: Cell::new(false),
+            random: RefCell::new(StdRng::seed_from_u64(!seed)),
             counts: RefCell::default(),
         })
     }
 
-    /// The routers that are up.
+    /// Numbers from 0 on, until the load stops.
+    pub(super) fn rounds(&self) -> impl Iterator<Item = usize> {
+        (0..).take_while(|_| !self.has_stopped.get())
+    }
+
+    /// The pause of a client between two rounds.
+    pub(super) async fn pause(&self) {
+        let pause_ms = self.random.borrow_mut().random_range(500..2_000);
+        sleep(Duration::from_millis(pause_ms)).await;
+    }
+
+    /// Tosses a coin.
+    pub(super) fn toss(&self) -> bool {
+        self.random.borrow_mut().random()
+    }
+
+    /// The URLs of all routers of a region.
+    pub(super) fn routers_of(&self, region: usize) -> &[String] {
+        let nodes = self.access.routers.len() / NAMES.len();
+        &self.access.routers[region * nodes..][..nodes]
+    }
+
+    /// The regions that have a router which is up.
     pub(super) fn live_routers(&self) -> Vec<usize> {
-        (0..NAMES.len()).filter(|router| self.lost_router.get() != Some(*router)).collect()
+        let is_live = |region: &usize| self.routers_of(*region).iter().any(|url| url == self.url(*region));
+        (0..NAMES.len()).filter(is_live).collect()
     }
 
-    /// The router that a client of `router` uses now: that one, or the next. Numbers wrap around.
+    /// The host that a client of `router` uses now: the first of that region that is up, or else of the next one.
     pub(super) fn choose(&self, router: usize) -> usize {
-        let is_lost = self.lost_router.get() == Some(router % NAMES.len());
-        (router + usize::from(is_lost)) % NAMES.len()
+        let count = self.access.routers.len();
+        let first = router % NAMES.len() * count / NAMES.len();
+        let mut hosts = (first..first + count).map(|host| host % count);
+        hosts.find(|host| !self.down.borrow().contains(host)).unwrap_or(first)
     }
 
-    pub(super) fn url(&self, router: usize) -> String {
-        format!("http://{}", self.routers[self.choose(router)])
+    pub(super) fn url(&self, router: usize) -> &str {
+        &self.access.routers[self.choose(router)]
     }
 
-    /// A single attempt of a call.
-    pub(super) fn request(&self, router: usize, method: Method, path: &str) -> RequestBuilder {
-        self.http.request(method, format!("{}{path}", self.url(router))).timeout(CALL_TIMEOUT)
+    /// The gRPC endpoint of the router on a host.
+    pub(super) fn endpoint(&self, host: usize) -> anyhow::Result<Endpoint> {
+        let tls = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(&self.access.ca));
+        Ok(Endpoint::from_shared(self.access.routers[host].clone())?.tls_config(tls)?)
     }
 
-    /// Repeats a call while routers or regions are unavailable. Any other refusal is an error.
-    pub(super) async fn call(
+    /// Runs `work`, and gives it up if a host goes down.
+    pub(super) async fn while_up<T>(
         &self,
-        router: usize,
-        method: Method,
-        path: &str,
-        complete: impl Fn(RequestBuilder) -> RequestBuilder,
-    ) -> anyhow::Result<Value> {
-        let what = format!("an answer to {method} {path}");
-        let answered = until(&what, async || {
-            let response = complete(self.request(router, method.clone(), path)).send().await?;
-            let (status, text) = (response.status(), response.text().await?);
-            let is_temporary = status.is_server_error() || [421, 429].contains(&status.as_u16());
-            anyhow::ensure!(!is_temporary, "{status} {text}");
-            Ok((status, text))
-        });
-        let (status, text) = answered.await?;
-        anyhow::ensure!(status.is_success(), "{method} {path}: {status} {text}");
-        serde_json::from_str(&text).with_context(|| format!("{method} {path}: {text}"))
+        host: usize,
+        work: impl Future<Output = anyhow::Result<T>>,
+    ) -> anyhow::Result<T> {
+        let lost = async {
+            while !self.down.borrow().contains(&host) {
+                sleep(POLL).await;
+            }
+        };
+        tokio::select! {
+            done = work => done,
+            () = lost => anyhow::bail!("its router is down"),
+        }
+    }
+
+    /// A single attempt of a call. It fails unless the response is final.
+    pub(super) async fn attempt(&self, router: usize, call: &Call) -> anyhow::Result<Answer> {
+        let (host, called, to) = (self.choose(router), self.history.now(), call.to_string());
+        let request = call.request(&self.http, &self.access.routers[host]).timeout(CALL_TIMEOUT);
+        let exchange = async {
+            let response = request.send().await?;
+            let (status, text) = (response.status().as_u16(), response.text().await?);
+            ensure!(status < 500 && ![421, 429].contains(&status), "{status} {text}");
+            let body = serde_json::from_str(&text).unwrap_or(Value::String(text));
+            Ok(Answer { to: to.clone(), status, body, is_repeated: false })
+        };
+        let answer = self.while_up(host, Box::pin(exchange)).await;
+        let outcome = match &answer {
+            Ok(answer) => Outcome::Ok(vec![answer.status.into()]),
+            Err(error) => Outcome::Unknown(format!("{error:#}")),
+        };
+        let action = if call.is_read() { Action::Read } else { Action::Start(to.clone()) };
+        self.history.record(host as u64, &to, action, called, outcome);
+        answer
+    }
+
+    /// Repeats a call until the response is final, each time at the next router.
+    pub(super) async fn ask(&self, router: usize, call: &Call) -> anyhow::Result<Answer> {
+        let mut attempts = 0;
+        let answer = until(&format!("an answer to {call}"), async || {
+            attempts += 1;
+            self.attempt(router + attempts - 1, call).await
+        })
+        .await?;
+        Ok(Answer { is_repeated: attempts > 1, ..answer })
+    }
+
+    /// Like [`Load::ask`], for a call that must succeed. Returns the body.
+    pub(super) async fn must(&self, router: usize, call: &Call) -> anyhow::Result<Value> {
+        self.ask(router, call).await?.ok()
     }
 
     pub(super) async fn get(&self, router: usize, path: &str) -> anyhow::Result<Value> {
-        self.call(router, Method::GET, path, |request| request).await
+        self.must(router, &Call::get(path)).await
     }
 
-    pub(super) async fn post(&self, router: usize, path: &str, body: &Value) -> anyhow::Result<Value> {
-        self.call(router, Method::POST, path, |request| request.json(body)).await
+    /// Starts a session, and returns its id.
+    pub(super) async fn start(&self, router: usize, start: &Call) -> anyhow::Result<String> {
+        text(&self.must(router, start).await?, "/id")
     }
 
-    pub(super) async fn put(&self, router: usize, path: &str, body: &Value) -> anyhow::Result<Value> {
-        self.call(router, Method::PUT, path, |request| request.json(body)).await
-    }
-
-    /// Starts a session under a key, in the given region or in the one that the router chooses. Returns its id.
-    pub(super) async fn start(
+    /// Waits until a session that was acknowledged fulfils a condition, and returns it.
+    pub(super) async fn until_session(
         &self,
         router: usize,
-        region: Option<usize>,
-        key: &str,
-        body: &Value,
-    ) -> anyhow::Result<String> {
-        let called = self.history.now();
-        let started = self.call(router, Method::POST, "/v1/sessions", |request| {
-            let request = request.header("idempotency-key", key).json(body);
-            match region {
-                Some(region) => request.header("orchestra-region", NAMES[region]),
-                None => request,
-            }
+        read: &Call,
+        is_reached: impl Fn(&Value) -> bool,
+    ) -> anyhow::Result<Value> {
+        let what = format!("the session at {read} to go on");
+        let answer = until(&what, async || {
+            let answer = self.ask(router, read).await?;
+            ensure!(!answer.is_success() || is_reached(&answer.body), "{answer}");
+            Ok(answer)
         });
-        let started = started.await.with_context(|| format!("start {key}"))?;
-        let action = Action::Start(key.to_owned());
-        self.history.record(self.choose(router) as u64, key, action, called, Outcome::Ok(Vec::new()));
-        started["id"].as_str().map(str::to_owned).context("the response has no id")
+        answer.await?.ok().context("an acknowledged session is lost")
+    }
+
+    pub(super) async fn until_ended(&self, router: usize, read: &Call) -> anyhow::Result<Value> {
+        self.until_session(router, read, |session| !session["ended_at"].is_null()).await
     }
 
     /// Waits until a session has completed, and returns it.
     pub(super) async fn until_completed(&self, router: usize, id: &str) -> anyhow::Result<Value> {
-        let (path, what) = (format!("/v1/sessions/{id}"), format!("the end of {id}"));
-        let ended = until(&what, async || {
-            let session = self.get(router, &path).await?;
-            anyhow::ensure!(!session["ended_at"].is_null(), "its steps are {}", session["steps"]);
-            Ok(session)
-        });
-        let session = ended.await?;
-        anyhow::ensure!(session["status"] == "completed", "{id} has not completed: {session}");
+        let session = self.until_ended(router, &Call::session(id)).await?;
+        ensure!(session["status"] == "completed", "{id} has not completed: {session}");
         Ok(session)
+    }
+
+    /// Starts a session, waits until it has completed, and returns it.
+    pub(super) async fn complete(&self, router: usize, start: Call) -> anyhow::Result<Value> {
+        self.until_completed(router, &self.start(router, &start.waiting()).await?).await
     }
 
     /// Counts a success of the given kind.

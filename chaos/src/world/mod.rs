@@ -1,63 +1,83 @@
-//! Three regions as one system: clients and workers know only the routers, while regions are drained, lost and come
-//! back. Everything runs on loopback, so no run needs root.
+//! Three regions as an operator runs them: `up` on each host, one world file, TLS, tokens, QUIC and default settings.
+//! Clients and workers know only the routers. The regions are 80 ms apart in an emulated network, which needs root.
 //!
 //! | checked in every run | by |
 //! |---|---|
-//! | acknowledged sessions complete; a repeated start is one session; a start without a key is near | `starts.rs` |
-//! | workers finish every task, keep to their capacity, and get nothing from a paused queue | `workers.rs` |
-//! | a schedule fires once, a lock has one holder, and all sessions share one memory | `home.rs` |
-//! | event streams deliver each event once, in order, to the end | `streams.rs` |
-//! | routers report outages and all regions; only faults change an epoch | `status.rs` |
-//! | a region comes back by itself and keeps its orphans; a new workflow reaches every region | `story.rs` |
+//! | what a client was told still holds after each fault, and in the end | `promises.rs` |
+//! | starts, decisions, deletions, tokens, locks, conversations, memory, calls, budgets, streams | `clients/` |
+//! | a region that is cut off acknowledges nothing but `local` sessions, and lists those as orphans | `story.rs` |
+//! | the status shows each loss; the world gets over it without a command | `story.rs` |
+//! | every region runs the latest workflow, and keeps the names that are first used there | `service.rs` |
+//!
+//! `faults.rs` lists the faults. `targets.rs` measures the same world.
 
-mod home;
+mod call;
+mod clients;
+mod drill;
+mod faults;
+mod hosts;
 mod load;
-mod regions;
-mod starts;
+mod moves;
+mod promises;
+mod service;
 mod status;
 mod story;
-mod streams;
 mod suite;
+pub mod targets;
+mod vendor;
 mod wait;
-mod workers;
 
-use std::path::Path;
+use std::path::PathBuf;
 
-use futures_util::{FutureExt as _, future::try_join_all};
+use clap::ValueEnum as _;
+use futures_util::{FutureExt as _, future::try_join};
 
-pub use self::suite::Suite;
-use self::{load::Load, regions::Regions, story::Story, workers::Workers};
+use self::{clients::Clients, hosts::Hosts, load::Load, story::Story};
+pub use self::{faults::Fault, suite::Suite};
 use crate::{
     Verdict,
     cluster::Run,
-    launcher::NAMES,
     report::{self, Injected, Report},
     scratch,
 };
 
 /// The parameters of a run.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub struct Options {
-    /// Chooses the regions that fail, how they fail, and when.
+    /// Chooses the regions that fail, the details of each fault, and what the clients do.
     pub seed: u64,
-    /// Size of every cluster and of the witness: 1 or 3.
+    /// Number of hosts in each region: 1 or 3.
     pub nodes: usize,
-    /// Whether to leave out the drain and the fail-back.
-    pub short: bool,
+    /// The faults, in their order.
+    pub faults: Vec<Fault>,
+    /// The program of the previous release, if the world begins with that and is upgraded before the first fault.
+    pub previous: Option<PathBuf>,
 }
 
-/// Runs the story once. The first violation ends it.
+impl Options {
+    fn repro_command(&self) -> String {
+        let names = self.faults.iter().filter_map(Fault::to_possible_value);
+        let faults = names.map(|value| value.get_name().to_owned()).collect::<Vec<_>>().join(",");
+        let previous = self.previous.as_ref().map(|program| format!(" --previous {}", program.display()));
+        let (seed, nodes, previous) = (self.seed, self.nodes, previous.unwrap_or_default());
+        format!("chaos world --seed {seed} --nodes {nodes} --faults {faults}{previous}")
+    }
+}
+
+/// Runs the faults once. The first violation ends the run. Returns `None` where the machine does not support it.
 ///
 /// # Errors
 ///
-/// The directory of the run cannot be written.
-pub async fn run(options: Options) -> anyhow::Result<Run> {
-    let Options { seed, nodes, short } = options;
+/// The network or the directory of the run cannot be set up.
+pub async fn run(options: &Options) -> anyhow::Result<Option<Run>> {
+    let Options { seed, nodes, .. } = *options;
     let temp = scratch::directory("world")?;
-    let (load, mut faults) = (Load::new()?, Vec::new());
-    let checked = check(temp.path(), options, &load, &mut faults).boxed_local().await;
+    let Some(mut hosts) = Hosts::prepare(temp.path(), seed, nodes).await? else { return Ok(None) };
+    let (load, mut faults) = (Load::new(hosts.access(), seed)?, Vec::new());
+    let checked = check(options, &mut hosts, &load, &mut faults).boxed_local().await;
+    drop(hosts);
 
-    let again = format!("chaos world --seed {seed} --nodes {nodes}{}", if short { " --short" } else { "" });
+    let again = options.repro_command();
     let (operations, seconds) = (load.history.operations(), load.history.now().as_secs_f64());
     let mut verdict = Verdict::default();
     verdict.lines.push(format!("seed {seed}, 3 regions, clusters of {nodes}, {seconds:.0} s"));
@@ -85,41 +105,32 @@ pub async fn run(options: Options) -> anyhow::Result<Run> {
         series: report::series(&operations),
         ..Report::default()
     };
-    Ok(Run { verdict, report })
+    Ok(Some(Run { verdict, report }))
 }
 
-/// All clients share one task with the story, so the first error ends them all, and then the processes.
+/// All clients share one task with the story, so the first error ends them all.
 async fn check(
-    directory: &Path,
-    options: Options,
+    options: &Options,
+    hosts: &mut Hosts,
     load: &Load,
     faults: &mut Vec<Injected>,
 ) -> anyhow::Result<()> {
-    let mut regions = Regions::start(directory, options.nodes, &load.routers).boxed_local().await?;
+    load.is_finalized.set(options.previous.is_none());
+    hosts.found(options.previous.as_deref()).await?;
     status::until_no_problems(load).await?;
-    for workflow in [starts::workflow(1), streams::workflow()] {
-        load.post(0, "/v1/workflows", &workflow).await?;
-    }
-    home::set_up(load).await?;
-    let workers = Workers::set_up(load).await?;
-    // Workflows, schedules, memory and limits are acknowledged before another region has them.
-    regions.until_copied().await?;
-
-    let mut story = Story::new(options, &mut regions, load, faults).await?;
-    let mut clients = vec![story.run().boxed_local(), home::use_lock(load).boxed_local()];
-    clients.push(home::use_memory(load).boxed_local());
-    for region in 0..NAMES.len() {
-        clients.push(starts::repeat_starts(load, region).boxed_local());
-        clients.push(streams::follow_sessions(load, region).boxed_local());
-    }
+    let clients = Clients::set_up(load, hosts.vendor_log()).boxed_local().await?;
+    let mut story = Story::new(options.seed, hosts, load, &clients, faults);
+    let told = async {
+        story.tell(&options.faults).await?;
+        load.has_stopped.set(true);
+        anyhow::Ok(())
+    };
     let checked = async {
-        try_join_all(clients).await?;
-        workers.judge(load).await?;
-        home::judge_schedule(load).await?;
-        streams::judge(load)
+        try_join(told.boxed_local(), clients.run().boxed_local()).await?;
+        clients.judge().await
     };
     tokio::select! {
         checked = checked.boxed_local() => checked,
-        ended = workers.serve(load).boxed_local() => anyhow::bail!("a worker gave up: {ended:?}"),
+        ended = clients.serve().boxed_local() => anyhow::bail!("a worker gave up: {ended:?}"),
     }
 }

@@ -3,7 +3,7 @@
 use anyhow::Context as _;
 use serde::Deserialize;
 
-use super::{load::Load, wait::until};
+use super::{call::Call, load::Load, wait::until};
 use crate::launcher::NAMES;
 
 /// The response to `GET /v1/regions`.
@@ -31,7 +31,7 @@ pub(super) struct Owner {
 
 impl RegionList {
     async fn read(load: &Load, router: usize) -> anyhow::Result<Self> {
-        Ok(serde_json::from_value(load.get(router, "/v1/regions").await?)?)
+        Ok(serde_json::from_value(load.attempt(router, &Call::get("/v1/regions")).await?.ok()?)?)
     }
 
     fn owner(&self, region: usize) -> Option<Owner> {
@@ -41,11 +41,11 @@ impl RegionList {
     }
 }
 
-/// Waits until all routers agree on an owner for each region, of which none runs in `vacated`.
+/// Waits until the routers outside `vacated` agree on an owner for each region, of which none runs there.
 pub(super) async fn until_owners(load: &Load, vacated: Option<usize>) -> anyhow::Result<Vec<Owner>> {
     until("all routers to know the owner of every region", async || {
         let mut agreed: Option<Vec<Owner>> = None;
-        for router in load.live_routers() {
+        for router in load.live_routers().into_iter().filter(|router| Some(*router) != vacated) {
             let list = RegionList::read(load, router).await?;
             let owner = |region: usize| list.owner(region).filter(|owner| Some(owner.location) != vacated);
             let owners: Option<Vec<Owner>> = (0..NAMES.len()).map(owner).collect();
@@ -54,17 +54,6 @@ pub(super) async fn until_owners(load: &Load, vacated: Option<usize>) -> anyhow:
             anyhow::ensure!(*first == owners, "one router has {first:?}, another {owners:?}");
         }
         agreed.context("no router is up")
-    })
-    .await
-}
-
-/// Waits until a router has noticed that no owner in `lost` takes requests.
-pub(super) async fn until_noticed(load: &Load, router: usize, lost: usize) -> anyhow::Result<()> {
-    until(&format!("the router of {} to notice the loss of {}", NAMES[router], NAMES[lost]), async || {
-        let list = RegionList::read(load, router).await?;
-        let is_there = |region: usize| list.owner(region).is_some_and(|owner| owner.location == lost);
-        anyhow::ensure!(!(0..NAMES.len()).any(is_there), "{list:?}");
-        Ok(())
     })
     .await
 }
@@ -81,17 +70,16 @@ pub(super) async fn until_no_problems(load: &Load) -> anyhow::Result<()> {
     .await
 }
 
-/// Checks that no router says so, while a region is down.
-pub(super) async fn check_problems(load: &Load) -> anyhow::Result<()> {
-    for router in load.live_routers() {
-        let list = RegionList::read(load, router).await?;
-        anyhow::ensure!(
-            !list.problems.is_empty(),
-            "the router of {} has no problems: {list:?}",
-            NAMES[router]
-        );
-    }
-    Ok(())
+/// Waits until no router says so.
+pub(super) async fn until_problems(load: &Load) -> anyhow::Result<()> {
+    until("/v1/regions to have problems", async || {
+        for router in load.live_routers() {
+            let list = RegionList::read(load, router).await?;
+            anyhow::ensure!(!list.problems.is_empty(), "the router of {} has {list:?}", NAMES[router]);
+        }
+        Ok(())
+    })
+    .await
 }
 
 /// Waits until the service levels at a router have a row for each region.

@@ -1,222 +1,302 @@
-//! The faults of a run, and what must hold after each of them.
+//! Injects the faults of a run, and checks what must hold during and after each of them.
 
-use std::time::Duration;
+use std::{ops::Range, time::Duration};
 
-use anyhow::Context as _;
-use futures_util::{FutureExt as _, future::try_join_all};
+use anyhow::{Context as _, ensure};
+use futures_util::{
+    FutureExt as _,
+    future::{join, join_all, try_join_all},
+};
 use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
+use rustix::process::Signal;
 use serde_json::{Value, json};
+use tokio::time::{sleep, timeout};
 
 use super::{
-    Options, home,
+    call::{Call, text},
+    clients::{self, Clients},
+    drill,
+    faults::Fault,
+    hosts::Hosts,
     load::Load,
-    regions::{Loss, Regions},
-    starts,
-    status::{self, Owner},
-    wait::until,
+    moves, service, status,
+    wait::{until, within},
 };
 use crate::{launcher::NAMES, report::Injected};
 
-/// The regions, and what the faults so far should have made of them.
+/// How long a region that is cut off gets to acknowledge something. Its lease lasts longer.
+const CUT_OFF: Duration = Duration::from_secs(2);
+/// How long a single link is cut at least: longer than any lease.
+const LINK_CUT: Duration = Duration::from_secs(10);
+/// Sessions move back after five steady minutes.
+const MOVE_BACK_TIMEOUT: Duration = Duration::from_secs(8 * 60);
+
 pub(super) struct Story<'a> {
-    options: Options,
     random: StdRng,
-    regions: &'a mut Regions,
+    hosts: &'a mut Hosts,
     load: &'a Load,
+    clients: &'a Clients<'a>,
     faults: &'a mut Vec<Injected>,
-    /// The owner of each region at the last check.
-    owners: Vec<Owner>,
     /// The latest version of the workflow.
     version: u32,
 }
 
 impl<'a> Story<'a> {
-    pub(super) async fn new(
-        options: Options,
-        regions: &'a mut Regions,
+    pub(super) fn new(
+        seed: u64,
+        hosts: &'a mut Hosts,
         load: &'a Load,
+        clients: &'a Clients<'a>,
         faults: &'a mut Vec<Injected>,
-    ) -> anyhow::Result<Self> {
-        let (random, owners) = (StdRng::seed_from_u64(options.seed), status::until_owners(load, None).await?);
-        Ok(Self { options, random, regions, load, faults, owners, version: 1 })
+    ) -> Self {
+        Self { random: StdRng::seed_from_u64(seed), hosts, load, clients, faults, version: 1 }
     }
 
-    /// Injects the faults, and then stops the load.
-    pub(super) async fn run(&mut self) -> anyhow::Result<()> {
-        let told = self.tell().boxed_local().await;
-        self.load.has_stopped.set(true);
-        told.with_context(|| {
-            self.faults.last().map_or_else(|| "before any fault".into(), |last| last.fault.clone())
-        })
-    }
-
-    async fn tell(&mut self) -> anyhow::Result<()> {
-        let Options { seed, short, .. } = self.options;
-        self.check(None).await?;
-        if !short {
-            let drained = self.random.random_range(0..NAMES.len());
-            self.drain_and_fail_back(drained).await?;
+    /// Upgrades a world of the previous release, and injects the faults.
+    pub(super) async fn tell(&mut self, faults: &[Fault]) -> anyhow::Result<()> {
+        self.check_healed().await.context("before any fault")?;
+        if !self.load.is_finalized.get() {
+            self.upgrade().boxed_local().await.context("during the upgrade")?;
         }
-
-        // Any six seeds in a row lose each region first in each way.
-        let first = usize::try_from(seed % 3)?;
-        let loss = if seed.is_multiple_of(2) { Loss::Kill } else { Loss::Freeze };
-        self.begin(format!("{loss:?} {} with an unacknowledged write", NAMES[first])).await;
-        self.load.loss_phase.update(|phase| phase + 1);
-        self.regions.cut_standbys(first, true);
-        let orphan = self.write_unacknowledged(first).await?;
-        self.lose(first, loss).await?;
-        self.regions.cut_standbys(first, false);
-
-        self.begin(format!("bring {} back", NAMES[first])).await;
-        self.regions.bring_back(first, loss).await?;
-        self.load.lost_router.set(None);
-        status::until_no_problems(self.load).await?;
-        self.until_listed(first, &orphan).await?;
-        self.check(None).await?;
-
-        // Either way, the first region's sessions go on only if its old owner is a standby again.
-        let heir = self.owners[first].location;
-        let third = (0..NAMES.len()).find(|region| ![first, heir].contains(region)).unwrap_or(heir);
-        let second = if short || self.random.random_ratio(2, 3) { heir } else { third };
-        let loss = if self.random.random() { Loss::Kill } else { Loss::Freeze };
-        self.begin(format!("{loss:?} {}", NAMES[second])).await;
-        self.load.loss_phase.update(|phase| phase + 1);
-        self.lose(second, loss).await
+        for fault in faults {
+            let region = self.random.random_range(0..NAMES.len());
+            let location = status::until_owners(self.load, None).await?[region].location;
+            let name = format!("{fault:?} in {}", NAMES[location]);
+            self.begin(name.clone()).await;
+            self.inject(*fault, region, location).boxed_local().await.context(name.clone())?;
+            self.check_healed().await.with_context(|| format!("after {name}"))?;
+        }
+        Ok(())
     }
 
     /// Lets the load run for a random time, and records the beginning of a fault.
     async fn begin(&mut self, fault: String) {
-        let pause_ms = self.random.random_range(0..if self.options.short { 1_000 } else { 4_000 });
-        tokio::time::sleep(Duration::from_millis(pause_ms)).await;
+        sleep(Duration::from_millis(self.random.random_range(0..1_000))).await;
         let now = self.load.history.now().as_secs_f64();
         self.faults.push(Injected { fault, from_s: now, to_s: now });
     }
 
-    async fn drain_and_fail_back(&mut self, region: usize) -> anyhow::Result<()> {
-        let (name, router) = (NAMES[region], self.random.random_range(0..NAMES.len()));
-        self.begin(format!("drain {name}")).await;
-        self.load.post(router, &format!("/v1/regions/{name}/drain"), &json!({})).await?;
-        self.check(Some(region)).await?;
-        status::until_no_problems(self.load).await?;
-
-        self.begin(format!("fail back to {name}")).await;
-        self.load.post(router + 1, &format!("/v1/regions/{name}/failover?to={name}"), &json!({})).await?;
-        let back = Owner { location: region, epoch: self.owners[region].epoch + 1 };
-        until(&format!("{name} to own its sessions again"), async || {
-            let owners = status::until_owners(self.load, None).await?;
-            anyhow::ensure!(owners[region].location == region, "the owners are {owners:?}");
-            Ok(())
-        })
-        .await?;
-        self.owners[region] = back;
-        self.check(None).await?;
-        status::until_no_problems(self.load).await
-    }
-
-    /// Starts a `geo` session at an owner that no standby hears, and returns its id once the owner has stored it.
-    async fn write_unacknowledged(&self, region: usize) -> anyhow::Result<String> {
-        let node = self.regions.founders(region)?.swap_remove(0);
-        let workflow = json!({"name": "orphan", "steps": [{"id": "one", "value": "1"}]});
-        let start = json!({"workflow": workflow, "durability": "geo"});
-        let stored = until("the owner to store a start that it cannot acknowledge", async || {
-            let page = node.get("/v1/sessions?workflow=orphan&consistency=stale").await?;
-            page["sessions"][0]["id"].as_str().map(str::to_owned).with_context(|| page.to_string())
-        });
-        tokio::select! {
-            Ok(started) = node.post("/v1/sessions", &start) => {
-                anyhow::bail!("an owner without standbys has acknowledged {started}")
+    /// Injects a fault into `location`, which owns the sessions of `region`, and removes it again.
+    async fn inject(&mut self, fault: Fault, region: usize, location: usize) -> anyhow::Result<()> {
+        let hosts = self.hosts.in_region(location);
+        let other = (location + self.random.random_range(1..NAMES.len())) % NAMES.len();
+        match fault {
+            Fault::Crash => return self.crash(region, location).boxed_local().await,
+            Fault::CutLink => return self.cut_link(location, other).boxed_local().await,
+            Fault::Kill => {
+                self.kill(hosts).await?;
+                self.check_without(location).await?;
             }
-            id = stored => id,
+            Fault::Freeze => {
+                self.load.down.borrow_mut().extend(hosts.clone());
+                hosts.clone().try_for_each(|host| self.hosts.signal(host, Signal::STOP))?;
+                self.check_without(location).await?;
+                hosts.clone().try_for_each(|host| self.hosts.signal(host, Signal::CONT))?;
+            }
+            Fault::Stop => {
+                self.stop(location).await?;
+                self.check_without(location).await?;
+            }
+            Fault::CutOneWay => {
+                let is_mute: bool = self.random.random();
+                self.hosts.cut(|from, to| location == if is_mute { from } else { to });
+                // Until then, its clients keep asking it.
+                status::until_owners(self.load, Some(location)).await?;
+                self.load.down.borrow_mut().extend(hosts);
+                self.check_without(location).await?;
+                self.hosts.heal();
+            }
+            Fault::LoseDisk => {
+                let host = self.random.random_range(hosts.clone());
+                self.kill(host..host + 1).await?;
+                self.hosts.wipe(host)?;
+                // Otherwise it is back before anybody has taken over from it.
+                if hosts.len() == 1 && self.random.random() {
+                    self.check_without(location).await?;
+                }
+            }
+            Fault::PowerFailure => {
+                self.kill(0..self.load.access.routers.len()).await?;
+                sleep(Duration::from_millis(self.random.random_range(500..3_000))).await;
+                self.restart(|host| !hosts.contains(&host))?;
+                self.check_without(location).await?;
+            }
+            Fault::Drain => {
+                moves::drain(self.load, location).await?;
+                self.clients.until_going_on().await?;
+                moves::move_back(self.load, location).await?;
+            }
+            Fault::KillRegionAndHost => {
+                ensure!(hosts.len() > 1, "this fault needs --nodes 3");
+                self.kill(hosts).await?;
+                let first = self.hosts.in_region(other).start;
+                self.kill(first..first + 1).await?;
+                self.check_without(location).await?;
+            }
+            Fault::Drill => {
+                drill::interrupt(self.hosts, self.load).boxed_local().await?;
+                drill::complete(self.hosts, self.load).boxed_local().await?;
+                self.kill(hosts).await?;
+                status::until_problems(self.load).await?;
+                drill::check_refusal(self.hosts, self.load).await?;
+            }
+            Fault::Rest => {
+                within(MOVE_BACK_TIMEOUT, "all sessions to move back", async || {
+                    let owners = status::until_owners(self.load, None).await?;
+                    let is_back = |(region, owner): (usize, &status::Owner)| owner.location == region;
+                    ensure!(owners.iter().enumerate().all(is_back), "the owners are {owners:?}");
+                    Ok(())
+                })
+                .await?;
+            }
+        }
+        self.restart(|_| true)
+    }
+
+    async fn kill(&mut self, hosts: Range<usize>) -> anyhow::Result<()> {
+        self.load.down.borrow_mut().extend(hosts.clone());
+        self.hosts.kill(hosts).await
+    }
+
+    async fn stop(&mut self, location: usize) -> anyhow::Result<()> {
+        let hosts = self.hosts.in_region(location);
+        self.hosts.stop(hosts.clone()).await?;
+        self.load.down.borrow_mut().extend(hosts);
+        Ok(())
+    }
+
+    /// Gives some of the hosts that are down back to the clients, and starts those that do not run.
+    fn restart(&mut self, is_chosen: impl Fn(usize) -> bool) -> anyhow::Result<()> {
+        let down = self.load.down.borrow().clone();
+        for host in down.into_iter().filter(|host| is_chosen(*host)) {
+            if !self.hosts.is_running(host) {
+                self.hosts.start(host)?;
+            }
+            self.load.down.borrow_mut().remove(&host);
+        }
+        Ok(())
+    }
+
+    /// Cuts a region off, checks what it acknowledges meanwhile, and kills it.
+    async fn crash(&mut self, region: usize, location: usize) -> anyhow::Result<()> {
+        let (load, key) = (self.load, format!("cut-off-{}", self.faults.len()));
+        let attempt = async |call: &Call| {
+            let answer = timeout(CUT_OFF, load.attempt(location, call)).await.ok()?.ok()?;
+            answer.is_success().then_some(answer)
+        };
+        let mut writes: Vec<Call> = (0..NAMES.len()).map(|of| clients::write_record(of, &key)).collect();
+        writes.push(Call::start(&key, json!({"workflow": clients::WORKFLOW})).region(region));
+        let local = json!({"workflow": clients::WORKFLOW, "durability": "local"});
+        let local = Call::start(&format!("local-{key}"), local).region(region);
+
+        self.hosts.isolate(location);
+        let (acknowledged, local) = join(join_all(writes.iter().map(&attempt)), attempt(&local)).await;
+        if let Some(answer) = acknowledged.into_iter().flatten().next() {
+            anyhow::bail!("no other region can have the change, but {answer}");
+        }
+        self.kill(self.hosts.in_region(location)).await?;
+        self.check_without(location).await?;
+        self.hosts.heal();
+        self.restart(|_| true)?;
+        match local {
+            Some(local) => self.until_orphan(region, location, &text(&local.body, "/id")?).await,
+            None => Ok(()),
         }
     }
 
-    /// Loses a region, applies a new workflow before any takeover, and waits until the others have taken over.
-    async fn lose(&mut self, region: usize, loss: Loss) -> anyhow::Result<()> {
-        let (load, other) = (self.load, (region + 1) % NAMES.len());
-        self.regions.lose_nodes(region, loss)?;
-        // The router outlives its nodes for a moment. No other one would send a start without a key to them.
-        status::until_noticed(load, region, region).await?;
-        starts::check_no_wait(load, region).await?;
-        self.regions.lose_router(region, loss)?;
-        load.lost_router.set(Some(region));
-
-        status::until_noticed(load, other, region).await?;
-        self.version += 1;
-        let applied = load.post(other, "/v1/workflows", &starts::workflow(self.version)).await?;
-        if !applied["missing_regions"][0].is_null() {
-            load.record("workflows that missed a region at first");
-        }
-        status::until_owners(load, Some(region)).await?;
-        load.loss_phase.update(|phase| phase + 1);
-        status::check_problems(load).await?;
-        self.check(Some(region)).await
-    }
-
-    /// Waits until the old owner of a region lists a session among its orphans. The new owner must not have it.
-    async fn until_listed(&self, region: usize, id: &str) -> anyhow::Result<()> {
-        let (nodes, http) = (self.regions.founders(region)?, &self.load.http);
+    /// Waits until the cluster in `location` that has owned the sessions of `region` lists one among its orphans.
+    async fn until_orphan(&self, region: usize, location: usize, id: &str) -> anyhow::Result<()> {
         until(&format!("/v1/standby/orphans to list {id}"), async || {
             let mut answers = Vec::new();
-            for node in &nodes {
-                let lines = http.get(node.url("/v1/standby/orphans")).send().await?.text().await?;
+            for host in self.hosts.in_region(location) {
+                let url = format!("{}/v1/standby/orphans", self.hosts.node_url(host, region));
+                let lines = self.load.http.get(url).send().await?.text().await?;
                 let mut orphans = lines.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
                 if orphans.any(|orphan| orphan["kind"] == "session" && orphan["id"] == id) {
+                    self.load.record("`local` sessions listed as orphans");
                     return Ok(());
                 }
                 answers.push(lines.chars().take(300).collect::<String>());
             }
             anyhow::bail!("the nodes answer {answers:?}")
         })
-        .await?;
-        let page = self.load.get(region, "/v1/sessions?workflow=orphan").await?;
-        anyhow::ensure!(page["sessions"][0].is_null(), "the write has reached the new owner: {page}");
+        .await
+    }
+
+    /// Cuts the link from one region to another, perhaps in both directions.
+    async fn cut_link(&mut self, from: usize, to: usize) -> anyhow::Result<()> {
+        let (before, packets) = (status::until_owners(self.load, None).await?, self.hosts.packets_cut());
+        let is_both: bool = self.random.random();
+        self.hosts.cut(|source, target| {
+            (source, target) == (from, to) || (is_both && (target, source) == (from, to))
+        });
+        join(sleep(LINK_CUT), self.clients.until_going_on()).await.1?;
+        ensure!(self.hosts.packets_cut() > packets, "the cut has affected no packet");
+        self.hosts.heal();
+        let after = status::until_owners(self.load, None).await?;
+        ensure!(
+            after == before,
+            "a cut link to {} has changed the owners from {before:?} to {after:?}",
+            NAMES[to]
+        );
         Ok(())
     }
 
-    /// Checks that everything works. Owners that ran in `vacated` must have been replaced once, and no others.
-    async fn check(&mut self, vacated: Option<usize>) -> anyhow::Result<()> {
-        let (load, owners) = (self.load, status::until_owners(self.load, vacated).await?);
+    /// Upgrades one region after another, each after a drain, and finalizes the upgrade.
+    async fn upgrade(&mut self) -> anyhow::Result<()> {
+        let first = self.random.random_range(0..NAMES.len());
+        for location in (first..first + NAMES.len()).map(|location| location % NAMES.len()) {
+            self.begin(format!("upgrade of {}", NAMES[location])).await;
+            ensure!(self.hosts.finalize().await.is_err(), "the upgrade was finalized too early");
+            moves::drain(self.load, location).await?;
+            self.stop(location).await?;
+            self.restart(|_| true)?;
+            status::until_no_problems(self.load).await?;
+            moves::move_back(self.load, location).await?;
+            self.apply_next_version(location).await?;
+            self.check_healed().await?;
+        }
+        self.begin("finalizing".to_owned()).await;
+        until("the upgrade to be finalized", async || self.hosts.finalize().await).await?;
+        self.load.is_finalized.set(true);
+        self.check_healed().await?;
+        // Sessions that began before are `local`. Each client has ended its own after a further round.
+        self.clients.until_going_on().await
+    }
+
+    async fn apply_next_version(&mut self, router: usize) -> anyhow::Result<()> {
+        self.version += 1;
+        self.load.must(router, &Call::post("/v1/workflows", clients::workflow(self.version))).await.map(drop)
+    }
+
+    /// Checks that the other regions take over from a lost one and do everything, and that the status shows the loss.
+    async fn check_without(&mut self, lost: usize) -> anyhow::Result<()> {
+        let checked = async {
+            self.apply_next_version(lost + 1).await?;
+            status::until_owners(self.load, Some(lost)).await?;
+            status::until_problems(self.load).await?;
+            service::check_version(self.load, self.version).await?;
+            self.clients.until_going_on().await
+        };
+        checked.boxed_local().await.with_context(|| format!("without {}", NAMES[lost]))
+    }
+
+    /// Checks that the world could survive its next loss, and that everything works.
+    async fn check_healed(&mut self) -> anyhow::Result<()> {
+        let load = self.load;
+        status::until_no_problems(load).await?;
+        let owners = status::until_owners(load, None).await?;
         if let Some(fault) = self.faults.last_mut() {
             fault.to_s = load.history.now().as_secs_f64();
         }
-        let moved = |owner: &Owner| u64::from(Some(owner.location) == vacated);
-        let expected: Vec<u64> = self.owners.iter().map(|owner| owner.epoch + moved(owner)).collect();
-        let had_effect = vacated.is_none() || self.owners.iter().any(|owner| moved(owner) > 0);
-        anyhow::ensure!(had_effect, "the fault has affected no owner");
-        self.owners = owners;
-
-        let kinds = starts::KINDS.iter().chain(&home::KINDS);
-        let before: Vec<(&str, u64)> = kinds.map(|kind| (*kind, load.count(kind))).collect();
-        let router = self.random.random_range(0..NAMES.len());
-        let mut checks = vec![home::until_next_slot(load, router).boxed_local()];
-        checks.push(status::until_service_levels(load, router).boxed_local());
-        checks
-            .extend((0..NAMES.len()).map(|region| self.check_region(region, router + region).boxed_local()));
+        let mut checks = vec![
+            service::check_version(load, self.version).boxed_local(),
+            status::until_service_levels(load, self.faults.len()).boxed_local(),
+            self.clients.until_going_on().boxed_local(),
+        ];
+        let at_home = (0..NAMES.len()).filter(|region| owners[*region].location == *region);
+        checks.extend(at_home.map(|region| service::until_nearby(load, region).boxed_local()));
         try_join_all(checks).await?;
-        until("all clients to go on", async || {
-            let stuck: Vec<_> = before.iter().filter(|(kind, count)| load.count(kind) == *count).collect();
-            anyhow::ensure!(stuck.is_empty(), "there are no further {stuck:?}");
-            Ok(())
-        })
-        .await?;
-
-        let epochs: Vec<u64> =
-            status::until_owners(load, None).await?.iter().map(|owner| owner.epoch).collect();
-        anyhow::ensure!(epochs == expected, "{NAMES:?} have the epochs {epochs:?} instead of {expected:?}");
-        Ok(())
-    }
-
-    /// Checks that a region has a worker and the latest workflow, and gets the starts of its router if it is at home.
-    async fn check_region(&self, region: usize, router: usize) -> anyhow::Result<()> {
-        let (name, version, key) = (NAMES[region], self.version, format!("check-{}", self.faults.len()));
-        let id = self.load.start(router, Some(region), &key, &json!({"workflow": starts::WORKFLOW})).await?;
-        let session = self.load.until_completed(router, &id).await?;
-        let ran = &session["output"];
-        anyhow::ensure!(*ran == version, "{name} has run version {ran} of the workflow instead of {version}");
-        if self.owners[region].location == region {
-            starts::check_own_region(self.load, region).await?;
-        }
-        Ok(())
+        status::until_no_problems(load).await
     }
 }

@@ -2,24 +2,34 @@
 
 use std::path::PathBuf;
 
-use super::Options;
-use crate::{Verdict, cluster::Run, report, suite::seeds};
+use anyhow::Context as _;
+use futures_util::{StreamExt as _, stream};
+
+use super::{Fault, Options};
+use crate::{Verdict, cluster::Run, net::UNSUPPORTED, report, suite::seeds};
 
 /// The arguments of the command.
 #[derive(Debug, Clone, clap::Args)]
 pub struct Suite {
-    /// Seed for the regions that fail, how they fail, and when.
+    /// Seed for the faults, the regions that they hit, and the clients.
     #[arg(long, default_value_t = 1)]
     seed: u64,
     /// Range of seeds, one run each: first..last.
     #[arg(long, value_parser = seeds, conflicts_with = "seed")]
     seeds: Option<(u64, u64)>,
-    /// Size of every cluster: 1 or 3.
+    /// Hosts in each region: 1 or 3.
     #[arg(long, value_parser = size, default_value = "1")]
     nodes: usize,
-    /// Leave out the drain and the fail-back.
-    #[arg(long)]
-    short: bool,
+    /// The faults in their order, comma-separated; by default a crash and two others that the seed chooses.
+    #[arg(long, value_enum, value_delimiter = ',')]
+    faults: Vec<Fault>,
+    /// Begin with this program of the previous release, and upgrade region by region before the first fault.
+    /// `deploy/dev/previous.sh` builds it.
+    #[arg(long, value_name = "FILE")]
+    previous: Option<PathBuf>,
+    /// Number of seeds that run at once.
+    #[arg(long, value_parser = clap::value_parser!(u8).range(1..=8), default_value_t = 1)]
+    jobs: u8,
     /// Directory for the reports.
     #[arg(long)]
     out: Option<PathBuf>,
@@ -31,20 +41,28 @@ fn size(text: &str) -> Result<usize, String> {
 }
 
 impl Suite {
+    fn options(&self, seed: u64) -> Options {
+        let faults =
+            if self.faults.is_empty() { Fault::of_seed(seed, self.nodes) } else { self.faults.clone() };
+        Options { seed, nodes: self.nodes, faults, previous: self.previous.clone() }
+    }
+
     /// Runs all seeds, and returns whether all have passed.
     ///
     /// # Errors
     ///
-    /// A directory cannot be written.
+    /// The machine does not support the runs, or a directory cannot be written.
     pub async fn run(&self, on_verdict: impl Fn(&Verdict)) -> anyhow::Result<bool> {
         let ((first, last), mut reports) = (self.seeds.unwrap_or((self.seed, self.seed)), Vec::new());
-        for seed in first..=last {
-            let Run { verdict, report } =
-                super::run(Options { seed, nodes: self.nodes, short: self.short }).await?;
+        let runs = (first..=last).map(async |seed| super::run(&self.options(seed)).await);
+        let mut runs = stream::iter(runs).buffer_unordered(self.jobs.into());
+        while let Some(run) = runs.next().await {
+            let Run { verdict, report } = run?.context(UNSUPPORTED)?;
             on_verdict(&verdict);
             self.out.iter().try_for_each(|out| report.write(out))?;
             reports.push(report);
         }
+        reports.sort_by_key(|report| report.seed);
         if let Some(out) = &self.out {
             std::fs::write(out.join("report.md"), report::page(&reports))?;
         }

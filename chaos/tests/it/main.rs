@@ -2,7 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use chaos::{
     cluster::{self, Fault, figures},
@@ -10,7 +10,7 @@ use chaos::{
     scenario::Scenario,
     sizes, vendor, world,
 };
-use testkit::{HostSpec, Hosts, Loopback};
+use testkit::{HostSpec, Hosts, Loopback, NodeProcess, free_address};
 
 mod command;
 
@@ -81,12 +81,25 @@ async fn nothing_acknowledged_is_lost_with_any_of_three_regions() {
     regions_survive("geo", 16, 1, vec![Fault::KillRegion, Fault::CutRegions, Fault::FreezeRegion]).await;
 }
 
-/// The seed freezes the home region first.
-#[tokio::test(flavor = "multi_thread")]
-async fn three_regions_act_as_one_through_two_losses() {
+/// None of these faults has a check that depends on the speed of the machine.
+async fn world_survives(seed: u64, previous: Option<PathBuf>, faults: Vec<world::Fault>) {
     let _guard = SERIAL.lock().await;
-    let verdict = world::run(world::Options { seed: 3, nodes: 1, short: true }).await.unwrap().verdict;
-    assert!(verdict.passed(), "{verdict}");
+    let options = world::Options { seed, nodes: 1, faults, previous };
+    match Box::pin(world::run(&options)).await.unwrap() {
+        Some(run) => assert!(run.verdict.passed(), "{}", run.verdict),
+        None => testkit::not_run("root and /dev/net/tun"),
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn three_regions_act_as_one_through_a_crash_and_a_power_failure() {
+    world_survives(3, None, vec![world::Fault::Crash, world::Fault::PowerFailure]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_world_is_upgraded_under_load_gets_over_a_lost_disk_and_passes_its_drill() {
+    let Some(previous) = testkit::previous_binary() else { return };
+    world_survives(5, Some(previous), vec![world::Fault::LoseDisk, world::Fault::Drill]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -184,6 +197,32 @@ async fn check_runs_against_an_existing_cluster() {
     report.write(temp.path()).unwrap();
     let page = std::fs::read_to_string(temp.path().join("check-3-nodes-seed-1.md")).unwrap();
     assert!(page.contains("| [check](check-3-nodes-seed-1.svg) | 3 | 1 |"), "{page}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn check_tells_the_regions_behind_routers_apart() {
+    let _guard = SERIAL.lock().await;
+    let temp = tempfile::tempdir().unwrap();
+    let (mut clusters, mut regions) = (Vec::new(), String::new());
+    for (number, name) in [(1, "eu"), (2, "us")] {
+        let config = format!("[node]\nregion = {number}\n");
+        let cluster = testkit::Cluster::start(&temp.path().join(name), 1, &config).await.unwrap();
+        regions += &format!("[regions.{name}]\nnumber = {number}\nurls = {:?}\n", cluster.urls());
+        clusters.push(cluster);
+    }
+    let mut routers = Vec::new();
+    for name in ["eu", "us"] {
+        let (address, directory) = (free_address().unwrap(), temp.path().join(format!("router-{name}")));
+        let config = format!("region = {name:?}\nlisten = \"{address}\"\n{regions}");
+        let mut router = NodeProcess::spawn_router(&directory, address, &[], &config).unwrap();
+        router.until_ready(&reqwest::Client::new(), &format!("http://{address}")).await.unwrap();
+        routers.push(router);
+    }
+    let endpoints = routers.iter().map(NodeProcess::url).collect();
+    let check = cluster::Check { endpoints, token: None, ca: None, seed: 1, seconds: 6 };
+    let verdict = cluster::check(&check).await.unwrap().verdict;
+    assert!(verdict.passed(), "{verdict}");
+    assert!(verdict.to_string().contains("all replicas of us are identical"), "{verdict}");
 }
 
 /// CI does not run `make chaos NAME=mutants`, which starts its clusters like this.

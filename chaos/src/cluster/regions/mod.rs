@@ -1,8 +1,8 @@
-//! Faults between regions, and the loss of whole regions.
+//! Faults between regions that are set up by hand, and the loss of whole regions.
 //!
-//! Clients use the routers of all regions. With two regions, an acknowledged session may be missing after the loss of
-//! its region, but is then listed by the cluster that was replaced. With three, sessions are acknowledged once another
-//! region has them. Then nothing may be missing, and registers stay linearizable across all losses.
+//! Clients use the routers of all regions. With two regions, they start `local` sessions. One of those may be missing
+//! after the loss of its region, but is then listed by the cluster that was replaced. With three, sessions are `geo`.
+//! Then nothing may be missing, and registers stay linearizable across all losses.
 //!
 //! | checked in every run | by |
 //! |---|---|
@@ -24,7 +24,6 @@ mod recovery;
 mod retention_load;
 mod stall;
 mod streams;
-pub mod takeover;
 mod world;
 
 use std::{io::Write as _, sync::Arc, time::Duration};

@@ -88,6 +88,15 @@ impl World {
         if let Some(problem) = shards.iter().find_map(|shard| shard["problem"].as_str()) {
             return named(problem);
         }
+        for url in cluster.urls() {
+            let activity =
+                async { self.http.get(format!("{url}/health/active")).send().await?.json::<Value>().await };
+            match activity.await {
+                Ok(activity) if activity["alone"] != true => {}
+                Ok(_) => return named("it has gone on without its standby, which may not take over yet"),
+                Err(_) => return named("a node does not answer"),
+            }
+        }
         let is_behind = |shard: &&&Value| {
             shard["owned"] == false && shard["behind"].as_u64().is_none_or(|behind| behind > BEHIND_MAX)
         };

@@ -1,4 +1,4 @@
-//! One worker in each region, which knows only the router there.
+//! One worker in each region, which knows only the routers there.
 
 use std::{
     sync::{
@@ -13,8 +13,11 @@ use sdk::worker::{self, Task};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use super::{load::Load, starts, wait::until};
-use crate::launcher::NAMES;
+use super::starts;
+use crate::{
+    launcher::NAMES,
+    world::{call::Call, load::Load, wait::until},
+};
 
 const CAPACITY: u32 = 2;
 /// Half of the time that a task takes.
@@ -61,15 +64,14 @@ pub(super) struct Workers {
 impl Workers {
     /// Pauses a queue at one router, and fills it in every region.
     pub(super) async fn set_up(load: &Load) -> anyhow::Result<Self> {
-        load.put(1, &format!("/v1/queues/{PAUSED}"), &json!({"limit": 0})).await?;
+        load.must(1, &Call::put(&format!("/v1/queues/{PAUSED}"), json!({"limit": 0}))).await?;
         // A limit takes effect within about a second, and no call tells when it has.
         sleep(Duration::from_millis(1_500)).await;
-        let (body, mut paused) = (json!({"queue": PAUSED, "durability": "geo"}), Vec::new());
-        for number in 0..PAUSED_SESSIONS {
-            let key = format!("paused-{number}");
-            let started = (0..NAMES.len()).map(|region| load.start(region, Some(region), &key, &body));
-            paused.extend(try_join_all(started).await?);
-        }
+        let started = (0..PAUSED_SESSIONS as usize * NAMES.len()).map(async |number| {
+            let start = Call::start(&format!("paused-{number}"), json!({"queue": PAUSED}));
+            load.start(number, &start.region(number % NAMES.len())).await
+        });
+        let paused = try_join_all(started).await?;
         Ok(Self { gauges: Default::default(), paused })
     }
 
@@ -77,12 +79,12 @@ impl Workers {
     pub(super) async fn serve(&self, load: &Load) -> Result<(), worker::Error> {
         let workers = self.gauges.iter().enumerate().map(|(region, gauges)| {
             let options = worker::Options {
-                endpoints: vec![format!("http://{}", load.routers[region])],
+                endpoints: load.routers_of(region).to_vec(),
                 name: format!("worker-{}", NAMES[region]),
                 queues: vec![starts::QUEUE.to_owned(), PAUSED.to_owned()],
                 capacity: CAPACITY,
-                ca: None,
-                token: None,
+                ca: Some(load.access.ca.clone()),
+                token: Some(load.access.token.clone()),
             };
             let gauges = Arc::clone(gauges);
             worker::run(options, move |task| handle(Arc::clone(&gauges), task), std::future::pending())
@@ -94,10 +96,8 @@ impl Workers {
     pub(super) async fn judge(&self, load: &Load) -> anyhow::Result<()> {
         let early: u32 = self.gauges.iter().map(|gauges| gauges.from_paused_queue.load(SeqCst)).sum();
         anyhow::ensure!(early == 0, "workers got {early} tasks of a paused queue");
-        load.put(2, &format!("/v1/queues/{PAUSED}"), &json!({})).await?;
-        for id in &self.paused {
-            load.until_completed(0, id).await?;
-        }
+        load.must(2, &Call::put(&format!("/v1/queues/{PAUSED}"), json!({}))).await?;
+        try_join_all(self.paused.iter().map(|id| load.until_completed(0, id))).await?;
         for router in load.live_routers() {
             until("all queues to be empty", async || {
                 let list = load.get(router, "/v1/queues").await?;

@@ -6,13 +6,10 @@ use futures_util::future::try_join;
 use sdk::api::{StreamEventsRequest, session_service_client::SessionServiceClient};
 use serde_json::{Value, json};
 use testkit::ServerEvents;
-use tokio::time::sleep;
-use tonic::transport::Endpoint;
 
-use super::{
-    load::Load,
-    wait::{POLL, until},
-};
+use crate::world::{call::Call, load::Load, wait::until};
+
+pub(super) const KIND: &str = "sessions followed";
 
 #[derive(Debug, Clone, Copy)]
 enum Protocol {
@@ -33,50 +30,36 @@ impl Protocol {
 /// A session has events for four seconds.
 pub(super) fn workflow() -> Value {
     let step = |number: u32| json!({"id": format!("pause{number}"), "wait": {"for": "500ms"}});
-    json!({"name": "slow", "durability": "geo", "steps": (0..8).map(step).collect::<Vec<_>>()})
+    json!({"name": "slow", "steps": (0..8).map(step).collect::<Vec<_>>()})
 }
 
 /// Follows one session of a region after another until the load stops, at the routers of the other regions.
 pub(super) async fn follow_sessions(load: &Load, region: usize) -> anyhow::Result<()> {
-    for number in (0_u64..).take_while(|_| !load.has_stopped.get()) {
+    for number in load.rounds() {
         let key = format!("followed-{region}-{number}");
-        let id = load.start(region, Some(region), &key, &json!({"workflow": "slow"})).await?;
+        let id = load.start(region, &Call::start_near(region, &key, json!({"workflow": "slow"}))).await?;
         let sse = follow(load, region + 1, &id, Protocol::Sse);
         try_join(sse, follow(load, region + 2, &id, Protocol::Grpc)).await?;
-        load.record("sessions followed");
-    }
-    Ok(())
-}
-
-/// Checks that the faults have broken streams of both kinds.
-pub(super) fn judge(load: &Load) -> anyhow::Result<()> {
-    for protocol in [Protocol::Sse, Protocol::Grpc] {
-        anyhow::ensure!(load.count(protocol.resumed()) > 0, "no fault has broken a stream over {protocol:?}");
+        load.record(KIND);
     }
     Ok(())
 }
 
 /// Follows a session to its end, and compares what the stream has shown with its history.
-async fn follow(load: &Load, router: usize, id: &str, protocol: Protocol) -> anyhow::Result<()> {
+async fn follow(load: &Load, mut router: usize, id: &str, protocol: Protocol) -> anyhow::Result<()> {
     let (mut stream, mut is_broken) = (Stream::default(), false);
     until(&format!("the stream of {id} over {protocol:?} to deliver the last event"), async || {
         is_broken |= !stream.events.is_empty();
-        let (chosen, url) = (load.choose(router), load.url(router));
+        // A router that is cut off reaches only its own region, so each attempt takes the next one.
+        let host = load.choose(router);
+        router += 1;
         let read = async {
             match protocol {
-                Protocol::Sse => stream.read_sse(&load.http, &url, id).await,
-                Protocol::Grpc => stream.read_grpc(&url, id).await,
+                Protocol::Sse => stream.read_sse(load, host, id).await,
+                Protocol::Grpc => stream.read_grpc(load, host, id).await,
             }
         };
-        let router_lost = async {
-            while load.lost_router.get() != Some(chosen) {
-                sleep(POLL).await;
-            }
-        };
-        let ended = tokio::select! {
-            ended = read => ended,
-            () = router_lost => Err(anyhow::anyhow!("its router is lost")),
-        };
+        let ended = load.while_up(host, Box::pin(read)).await;
         if stream.events.last().is_some_and(|(kind, _)| kind == "session_completed") {
             return Ok(());
         }
@@ -110,8 +93,8 @@ struct Stream {
 }
 
 impl Stream {
-    async fn read_sse(&mut self, http: &reqwest::Client, url: &str, id: &str) -> anyhow::Result<()> {
-        let request = http.get(format!("{url}/v1/sessions/{id}/events"));
+    async fn read_sse(&mut self, load: &Load, host: usize, id: &str) -> anyhow::Result<()> {
+        let request = load.http.get(format!("{}/v1/sessions/{id}/events", load.access.routers[host]));
         let mut events = ServerEvents::resume(request, &self.last_id).await?;
         while let Some((event_id, event)) = events.read().await? {
             self.events.push(kind_and_hash(&event));
@@ -120,14 +103,15 @@ impl Stream {
         Ok(())
     }
 
-    async fn read_grpc(&mut self, url: &str, id: &str) -> anyhow::Result<()> {
+    async fn read_grpc(&mut self, load: &Load, host: usize, id: &str) -> anyhow::Result<()> {
         let from_seq = self.events.len() as u64;
         let mut request =
             tonic::Request::new(StreamEventsRequest { id: id.to_owned(), from_seq, follow: true });
         if let Some((_, hash)) = self.events.last() {
             request.metadata_mut().insert("orchestra-after-hash", hash.parse()?);
         }
-        let mut client = SessionServiceClient::new(Endpoint::from_shared(url.to_owned())?.connect().await?);
+        request.metadata_mut().insert("authorization", format!("Bearer {}", load.access.token).parse()?);
+        let mut client = SessionServiceClient::new(load.endpoint(host)?.connect().await?);
         let mut events = client.stream_events(request).await?.into_inner();
         while let Some(event) = events.message().await? {
             self.events.push((event.r#type, event.hash));
