@@ -47,7 +47,7 @@ async function checkCopies(page) {
       await section(page, `Sessions of ${region}`).getByText(text, { exact: true }).waitFor();
     }
   }
-  await section(page, 'Sessions of eu').getByText('schedules, memory and locks').waitFor();
+  await section(page, 'Sessions of eu').getByText('the schedules').waitFor();
   await page.getByText(/Other clusters with its sessions: .* ago/).waitFor();
   await page.getByText('global latency at this router').waitFor();
 

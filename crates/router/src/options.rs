@@ -15,8 +15,8 @@ pub struct Options {
     pub region: String,
     /// All regions, sorted by name.
     pub regions: Vec<RegionOptions>,
-    /// The name of the region that holds schedules, memory and locks. By default the first of those that keys select,
-    /// and lock keys then select a region as idempotency keys do.
+    /// The name of the region that holds schedules, and memory and locks unless nodes place those. By default the first
+    /// of those that keys select, and lock keys then select a region as idempotency keys do.
     pub home: Option<String>,
     /// The names of the regions that keys select. By default those that existed when the first session started.
     pub keys: Option<Vec<String>>,

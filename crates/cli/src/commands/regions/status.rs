@@ -25,7 +25,7 @@ pub(super) async fn status(remote: &Remote) -> anyhow::Result<ExitCode> {
 
 fn print_tables(RegionList { here, regions, latency, home, .. }: &RegionList) {
     line(format!("region of this router: {}", text(here)));
-    line(format!("home of schedules, memory and locks: {}", text(home)));
+    line(format!("home of schedules: {}", text(home)));
     let keys = regions.iter().filter(|region| region.takes_keys).map(|region| text(&region.name));
     line(format!("regions that keys select: {}", keys.collect::<Vec<_>>().join(", ")));
     let rows = regions.iter().map(|region| {

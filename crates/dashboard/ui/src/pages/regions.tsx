@@ -131,7 +131,7 @@ function RegionPicture({ region, isHome }: { region: Region; isHome: boolean }):
           ['Failing', region.failing],
           ['Round trip', ms(region.round_trip_ms)],
           ['Packets lost', loss !== null && `${loss} %`],
-          ['Home of', isHome && 'schedules, memory and locks'],
+          ['Home of', isHome && 'the schedules'],
         ]}
       />
     </Panel>
