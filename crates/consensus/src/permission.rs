@@ -9,6 +9,8 @@ use ids::Epoch;
 pub struct Permission {
     /// A reading of [`crate::Clock::boot`].
     pub until: Duration,
+    /// Until when no other cluster can take over. From then on, the node only keeps its calls in flight.
+    pub certain_until: Duration,
     /// Until when the witness consents. That is later while the node lacks some of the world's state, which is all
     /// that it may propose meanwhile.
     pub consented_until: Duration,
@@ -20,10 +22,16 @@ pub struct Permission {
 
 impl Permission {
     /// For a cluster that nobody replaces by itself.
-    pub const UNLIMITED: Self = Self { until: Duration::MAX, consented_until: Duration::MAX, ..Self::NONE };
+    pub const UNLIMITED: Self = Self {
+        until: Duration::MAX,
+        certain_until: Duration::MAX,
+        consented_until: Duration::MAX,
+        ..Self::NONE
+    };
     /// None at all.
     pub const NONE: Self = Self {
         until: Duration::ZERO,
+        certain_until: Duration::ZERO,
         consented_until: Duration::ZERO,
         alone_until: Duration::ZERO,
         epoch: None,
@@ -33,6 +41,12 @@ impl Permission {
     #[must_use]
     pub fn covers(self, epoch: Epoch, now: Duration) -> bool {
         epoch == Epoch(0) || self.epoch.is_none_or(|of| of == epoch) && now < self.until
+    }
+
+    /// Like [`Permission::covers`], for answers and new calls.
+    #[must_use]
+    pub fn is_certain(self, epoch: Epoch, now: Duration) -> bool {
+        Self { until: self.until.min(self.certain_until), ..self }.covers(epoch, now)
     }
 
     /// Like [`Permission::covers`], for catching up with the world's state.

@@ -14,6 +14,20 @@ pub struct Terms {
     pub margin: Duration,
 }
 
+/// The terms after which an owner that has asked for [`Span::Short`] may be replaced.
+pub const SHORT_TERMS: Terms =
+    Terms { length: Duration::from_millis(2_750), margin: Duration::from_millis(250) };
+
+/// For how long consent keeps other clusters from taking over.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Span {
+    /// For the whole lease.
+    Full,
+    /// For [`SHORT_TERMS`]. For the rest of the lease, the owner keeps its calls in flight, but begins none and answers
+    /// nobody. So an election at the witness delays healthy owners without making them repeat a call.
+    Short,
+}
+
 /// The consent of others, as the owner has it.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Lease {
@@ -22,13 +36,14 @@ pub struct Lease {
     sent: BTreeMap<u64, Duration>,
     last: u64,
     until: Duration,
+    certain_until: Duration,
 }
 
 impl Lease {
     /// Starts without consent.
     #[must_use]
     pub fn new(terms: Terms) -> Self {
-        Self { terms, sent: BTreeMap::new(), last: 0, until: Duration::ZERO }
+        Self { terms, sent: BTreeMap::new(), last: 0, until: Duration::ZERO, certain_until: Duration::ZERO }
     }
 
     /// Records a probe that is about to be sent, and returns its number.
@@ -42,9 +57,12 @@ impl Lease {
 
     /// Somebody has consented in answer to a probe. The promise counts from when the probe was sent: the answer may
     /// have been on its way for long.
-    pub fn granted(&mut self, probe: u64) {
+    pub fn granted(&mut self, probe: u64, span: Span) {
         if let Some(sent) = self.sent.remove(&probe) {
-            self.until = self.until.max(sent + self.terms.length.saturating_sub(self.terms.margin));
+            let end = |terms: Terms| sent + terms.length.saturating_sub(terms.margin);
+            let certain = if span == Span::Short { SHORT_TERMS } else { self.terms };
+            self.until = self.until.max(end(self.terms));
+            self.certain_until = self.certain_until.max(end(certain));
             self.sent.retain(|number, _| *number > probe);
         }
     }
@@ -52,7 +70,7 @@ impl Lease {
     /// Gives up the consent, including any that is still on its way.
     pub fn void(&mut self) {
         self.sent.clear();
-        self.until = Duration::ZERO;
+        (self.until, self.certain_until) = (Duration::ZERO, Duration::ZERO);
     }
 
     /// Whether the consent was asked for after a time.
@@ -71,6 +89,12 @@ impl Lease {
     #[must_use]
     pub fn until(&self) -> Duration {
         self.until
+    }
+
+    /// Until when no other cluster can take over.
+    #[must_use]
+    pub fn certain_until(&self) -> Duration {
+        self.certain_until
     }
 }
 

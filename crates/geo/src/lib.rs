@@ -6,6 +6,7 @@
 //! - The owner acts only while the witness consents ([`Lease`]), for a limited time at once.
 //! - Once the witness has not consented for long enough, another cluster can take over. It gets the number of a new
 //!   epoch, so that nobody mistakes entries of the former owner for its own.
+//! - An owner may agree to be replaced well before its lease ends ([`Span`]). After that time it only holds on.
 //! - An entry that another cluster has applied survives the loss of the owner: of two standbys, whichever takes over
 //!   first gets what the other has.
 //! - An owner acknowledges without a standby only once the witness has recorded that, and refuses every takeover until
@@ -15,8 +16,8 @@
 //!
 //! Nothing here reads a clock, waits, or sends anything: callers pass in what has happened, and carry out the result.
 //!
-//! - **Invariant:** two clusters never act as owner at the same time, if clocks run at the same rate within
-//!   [`Terms::margin`].
+//! - **Invariant:** two clusters never answer or begin calls as owner at the same time, if clocks run at the same rate
+//!   within [`Terms::margin`].
 //! - **Invariant:** every later owner has what an owner has acknowledged, unless an operator forces a takeover.
 //! - **Not here:** connections, storage.
 //!
@@ -32,7 +33,7 @@ mod shares;
 mod stall;
 mod witness;
 
-pub use lease::{Lease, Promise, Terms};
+pub use lease::{Lease, Promise, SHORT_TERMS, Span, Terms};
 pub use shares::{Escrow, Grant, Holding, Report, SHARE_TERMS};
 pub use stall::PeerClock;
 pub use witness::{Claim, Standbys, Witness};

@@ -78,6 +78,8 @@ pub(crate) fn begin_epoch(
         tables.put(Key::Tenures, Row::Tenures(tenures));
     }
     let is_forced = succession.is_some_and(|succession| succession.cause == MoveCause::Forced);
+    // The former owner may have retired names, or granted them, without telling this cluster.
+    let row = if is_forced && row.owner != owner { row.restored(&*tables) } else { row };
     let row = if is_forced { row.seized_by(owner) } else { row.owned_by(owner) };
     tables.put(Key::Shard, Row::Shard(Box::new(row)));
 }
@@ -93,6 +95,8 @@ pub struct OwnershipRow {
     pub begun: Epoch,
     /// The cluster that has acknowledged what no other may have, if any. Since feature level 5.
     pub alone: Option<u128>,
+    /// Whether all consent that still holds lets another cluster take over early. Since feature level 5.
+    pub is_short: bool,
 }
 
 impl ShardRow {

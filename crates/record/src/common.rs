@@ -282,13 +282,14 @@ pub(super) fn to_unclean_end(end: storage::UncleanEnd) -> UncleanEnd {
 }
 
 pub(super) fn ownership(row: OwnershipRow) -> storage::OwnershipRow {
-    let OwnershipRow { owner, epoch, begun, alone } = row;
+    let OwnershipRow { owner, epoch, begun, alone, is_short } = row;
     let id = |cluster: u128| cluster.to_be_bytes().to_vec().into();
     let alone = alone.map(id).unwrap_or_default();
-    storage::OwnershipRow { owner: id(owner), epoch: epoch.0, begun: begun.0, alone }
+    storage::OwnershipRow { owner: id(owner), epoch: epoch.0, begun: begun.0, alone, short: is_short }
 }
 
 pub(super) fn to_ownership(row: &storage::OwnershipRow) -> Result<OwnershipRow, Error> {
     let alone = (!row.alone.is_empty()).then(|| to_u128(&row.alone)).transpose()?;
-    Ok(OwnershipRow { owner: to_u128(&row.owner)?, epoch: Epoch(row.epoch), begun: Epoch(row.begun), alone })
+    let (owner, epoch, begun) = (to_u128(&row.owner)?, Epoch(row.epoch), Epoch(row.begun));
+    Ok(OwnershipRow { owner, epoch, begun, alone, is_short: row.short })
 }

@@ -176,7 +176,7 @@ impl Regions {
     fn role(&self) -> ClusterRole {
         let groups = self.node.groups();
         let owned = groups.values().filter(|group| group.is_owned()).count();
-        let acts = groups.values().all(Group::may_act) && !self.node.is_joining();
+        let acts = groups.values().all(Group::is_certain) && !self.node.is_joining();
         match owned {
             0 => ClusterRole::STANDBY,
             owned if owned == groups.len() && acts => ClusterRole::OWNER,

@@ -1,11 +1,18 @@
 //! The loops that run on every node with a partner.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use consensus::{Group, Node, Permission};
+use futures_util::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
 use ids::Timestamp;
 use proto::peer::DescribeRequest;
-use tokio::{task::JoinHandle, time::Instant};
+use tokio::{
+    task::JoinHandle,
+    time::{Instant, timeout},
+};
 
 use crate::{
     handle::Regions,
@@ -20,6 +27,10 @@ use crate::{
 
 /// How often the other clusters are asked how far they have got.
 const DESCRIBE_INTERVAL: Duration = Duration::from_secs(1);
+/// How long the slowest answer may postpone the next round of those questions.
+const ROUND_PATIENCE: Duration = Duration::from_millis(300);
+/// How often an owner renews its lease: several times before it could be replaced.
+const RENEWAL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a node that starts waits for an answer before it acts as owner.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -46,22 +57,43 @@ impl Regions {
         }
         tasks
     }
+
+    /// Asks the witness to wait for a whole lease before a takeover, so that a restart causes none.
+    pub async fn announce_stop(&self) {
+        let Some((partner, consent)) =
+            self.partner.as_ref().and_then(|partner| Some((partner, partner.consent.as_ref()?)))
+        else {
+            return;
+        };
+        consent.is_stopping.store(true, Ordering::Relaxed);
+        partner.renew(&self.node, consent).await;
+    }
 }
 
 impl Partner {
     /// Keeps [`Partner::known`] up to date.
     async fn watch(self: Arc<Self>, node: Arc<Node>, recovery_point: Arc<RecoveryPoint>) {
         let until = Instant::now() + ANSWER_TIMEOUT;
+        // Rounds overlap, so that a silent node does not delay the news from others.
+        let mut rounds = FuturesUnordered::new();
         loop {
-            let groups = node.groups().values();
-            let positions = groups.map(|group| group.standing().lineage.position.0).collect();
-            let request = DescribeRequest { positions, ..DescribeRequest::default() };
-            self.describe(&node, request, |described| recovery_point.heard(&node, described)).await;
-            recovery_point.sample(&node);
-            if self.consent.is_none() {
-                self.permit(&node, Instant::now() >= until);
+            rounds.push(self.ask_all(&node, &recovery_point, until));
+            let _ = timeout(ROUND_PATIENCE, rounds.by_ref().count()).await;
+            tokio::select! {
+                () = self.pause(&node, DESCRIBE_INTERVAL) => {}
+                () = rounds.by_ref().count().then(|_| std::future::pending()) => {}
             }
-            self.pause(&node).await;
+        }
+    }
+
+    /// `until` is when a node that has started stops waiting for an answer.
+    async fn ask_all(&self, node: &Node, recovery_point: &RecoveryPoint, until: Instant) {
+        let positions = node.groups().values().map(|group| group.standing().lineage.position.0).collect();
+        let request = DescribeRequest { positions, ..DescribeRequest::default() };
+        self.describe(node, request, |described| recovery_point.heard(node, described)).await;
+        recovery_point.sample(node);
+        if self.consent.is_none() {
+            self.permit(node, Instant::now() >= until);
         }
     }
 
@@ -69,24 +101,23 @@ impl Partner {
     async fn seek_consent(self: Arc<Self>, node: Arc<Node>) {
         let Some(consent) = &self.consent else { return };
         loop {
-            if !self.renew(&node, consent).await {
-                if is_restored(&node) {
-                    self.replace_lost_owner(&node, consent).await;
-                } else {
-                    self.take_over_if_lost(&node, consent).await;
-                }
+            let is_renewed = self.renew(&node, consent).await;
+            if !is_renewed && is_restored(&node) {
+                self.replace_lost_owner(&node, consent).await;
+            } else if !is_renewed {
+                self.take_over_if_lost(&node, consent).await;
             }
-            self.pause(&node).await;
+            self.pause(&node, if is_renewed { RENEWAL_INTERVAL } else { DESCRIBE_INTERVAL }).await;
         }
     }
 
     /// Waits until the next request to the others is due. That is soon while the owner may be changing.
-    async fn pause(&self, node: &Node) {
+    async fn pause(&self, node: &Node, interval: Duration) {
         let is_changing = |group: &Group| match group.is_owned() {
-            true => !group.may_act(),
-            false => self.known.lock().silence_of(group.standing().owner).is_some(),
+            true => !group.is_certain(),
+            false => !self.known.lock().is_answering(group.standing().owner),
         };
-        let until = Instant::now() + DESCRIBE_INTERVAL;
+        let until = Instant::now() + interval;
         loop {
             tokio::time::sleep(WAITING_INTERVAL).await;
             if Instant::now() >= until || node.groups().values().any(is_changing) {

@@ -26,7 +26,7 @@ use crate::{
     regions::Region,
 };
 
-/// How long a request waits for a node that can answer it. A standby takes over within 15 seconds.
+/// How long a request waits for a node that can answer it. A standby takes over within 15 seconds at worst.
 pub(super) const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a request to all regions waits for one of them. An election is faster.
 pub(super) const ELECTION_TIMEOUT: Duration = Duration::from_secs(3);

@@ -316,6 +316,10 @@ async fn standby_takes_over_by_itself_once_the_witness_agrees() {
     owner.kill(0).unwrap();
     until_role(&standby, "owner").await;
     standby.restart(leader).await.unwrap();
+    let api = Api::new(&standby.url(0)).unwrap();
+    wait_until("the first node to act", TIMEOUT, async || api.get("/health/active").await.ok())
+        .await
+        .unwrap();
     check_sessions(&standby, &sessions).await;
     owner.spawn(0).unwrap();
     until_role(&owner, "standby").await;

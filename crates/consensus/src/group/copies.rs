@@ -21,6 +21,8 @@ const EXCUSE_POLL: Duration = Duration::from_millis(100);
 const LOCAL_LEAD_MICROS: u64 = 30_000_000;
 /// A `local` session that has waited for so many polls is held up by the standbys, not by their distance.
 const OVERDUE_POLLS: u32 = 10;
+/// How many polls a node waits for a lease. Each node of a new owner asks for its own, and one of them is the first.
+const LEASE_POLLS: u32 = 10;
 
 /// How the wait for another cluster has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -97,7 +99,7 @@ impl Group {
         // The loss of one region must not stop the owner. Of two standbys, that leaves it one.
         let is_excused = |_| self.is_degraded() || self.standbys() == Some(1) && self.may_go_on_alone();
         let is_confirmed = self.wait_for_copy(until, is_excused).await;
-        match (self.is_owned() && self.may_act(), is_confirmed) {
+        match (self.until_certain().await, is_confirmed) {
             (true, true) => Copied::Confirmed,
             (true, false) => Copied::Degraded,
             (false, _) => Copied::Uncertain,
@@ -119,13 +121,26 @@ impl Group {
             self.is_degraded() || self.may_go_on_alone()
         };
         self.wait_for_copy(Timestamp(changed.0.saturating_sub(LOCAL_LEAD_MICROS)), is_excused).await;
-        if self.is_owned() { Copied::Confirmed } else { Copied::Uncertain }
+        if self.until_certain().await { Copied::Confirmed } else { Copied::Uncertain }
     }
 
     /// Waits until another cluster has every entry that this node has applied, whatever anybody has decided. Returns
     /// `false` if this cluster is not the owner.
     pub async fn until_confirmed(&self) -> bool {
         self.wait_for_copy(Timestamp(u64::MAX), |_| false).await
+    }
+
+    /// Waits until no other cluster can have taken over. Returns `false` if this node has no lease any more.
+    async fn until_certain(&self) -> bool {
+        let mut polls_without_lease = 0;
+        while self.is_owned() && polls_without_lease < LEASE_POLLS {
+            if self.is_certain() {
+                return true;
+            }
+            polls_without_lease += u32::from(!self.may_act());
+            tokio::time::sleep(EXCUSE_POLL).await;
+        }
+        false
     }
 
     fn may_go_on_alone(&self) -> bool {

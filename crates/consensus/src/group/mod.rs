@@ -12,6 +12,7 @@ mod failover;
 pub(crate) mod history;
 pub(crate) mod leadership;
 pub(crate) mod members;
+mod predecessors;
 mod reads;
 pub(crate) mod repair;
 pub(crate) mod start;
@@ -36,6 +37,7 @@ use crate::{
         chunks::Route,
         copies::Copies,
         failover::Suspicion,
+        predecessors::Predecessors,
         reads::Rounds,
         repair::Repair,
     },
@@ -144,6 +146,7 @@ pub struct Group {
     chunk_window: Arc<Semaphore>,
     leadership: watch::Receiver<Leadership>,
     rounds: Arc<Rounds>,
+    predecessors: Arc<Mutex<Predecessors>>,
     commits: Commits,
     suspicion: Arc<Mutex<Option<Suspicion>>>,
     effects: Effects,
@@ -208,6 +211,12 @@ impl Group {
     #[must_use]
     pub fn may_act(&self) -> bool {
         self.acts.borrow().covers(self.machine.epoch(), self.clock.boot())
+    }
+
+    /// Whether this node may act, and no other cluster can have taken over. Only then may it answer or begin a call.
+    #[must_use]
+    pub fn is_certain(&self) -> bool {
+        self.acts.borrow().is_certain(self.machine.epoch(), self.clock.boot())
     }
 
     /// Whether this cluster owns the shard, and this node may at least propose [`Command::World`].

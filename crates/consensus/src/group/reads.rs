@@ -85,6 +85,7 @@ impl Group {
         }
         // This leader may have been replaced already: the index is valid only after the round below.
         let vote = self.raft.metrics().borrow_watched().vote;
+        self.record_leader(vote);
         let index = match self.raft.get_read_linearizer(LinearizerOption::new(None, true)).await {
             Ok(linearizer) => linearizer.read_log_id().log_id().index(),
             Err(_) => return Err(self.read_error().await),
@@ -115,12 +116,13 @@ impl Group {
     /// Asks the other voters whether they know of a later leader, until a majority has confirmed this one.
     async fn poll_voters(&self) -> Option<Vote> {
         let me = self.node();
-        let (vote, quorums) = {
+        let (vote, quorums, members_term) = {
             let metrics = self.raft.metrics();
             let metrics = metrics.borrow_watched();
             let quorums: Vec<BTreeSet<u64>> =
                 metrics.membership_config.membership().get_joint_config().clone();
-            (metrics.vote, quorums)
+            let changed = metrics.membership_config.log_id().as_ref();
+            (metrics.vote, quorums, changed.map_or(0, |entry| entry.committed_leader_id().term))
         };
         if !vote.is_committed() || vote.leader_id().node_id != me.0 {
             return None;
@@ -139,9 +141,13 @@ impl Group {
             async move { (node, self.links.control(NodeId(node), self.shard, body, timeout).await) }
         });
         let mut responses: FuturesUnordered<_> = requests.collect();
+        // Voters that this leader has added need not have heard from its predecessors.
+        let has_same_voters = members_term < vote.leader_id().term;
+        let mut silence = if has_same_voters { self.silence_of_others(vote) } else { Duration::ZERO };
         while !is_quorum(&agreed) {
             let (node, response) = responses.next().await?;
             let Ok(response::Body::Heartbeat(response)) = response else { continue };
+            silence = silence.min(Duration::from_millis(response.other_leaders_silent_ms));
             match wire::to_append_response(response) {
                 Ok(Ok(_)) => drop(agreed.insert(node)),
                 // The voter knows of a later leader, or has voted for a later candidate.
@@ -149,6 +155,7 @@ impl Group {
                 Err(_) => {}
             }
         }
+        self.record_silence_of_quorum(vote, silence);
         Some(vote)
     }
 }

@@ -166,6 +166,7 @@ impl Group {
             chunk_window: Arc::new(Semaphore::new(WINDOW_CHUNKS)),
             leadership,
             rounds: Arc::default(),
+            predecessors: Arc::new(super::Predecessors::new().into()),
             commits,
             suspicion: Arc::default(),
             effects,

@@ -194,8 +194,12 @@ impl Service {
             request::Body::Heartbeat(heartbeat) => {
                 let request = wire::to_heartbeat(heartbeat)?;
                 group.heard_from(request.vote);
+                group.record_leader(request.vote);
                 match group.raft().append_entries(request.clone()).await {
-                    Ok(response) => response::Body::Heartbeat(wire::heartbeat_response(response, &request)),
+                    Ok(response) => {
+                        let silence = group.silence_of_others(request.vote);
+                        response::Body::Heartbeat(wire::heartbeat_response(response, &request, silence))
+                    }
                     Err(_) => stopped(),
                 }
             }
@@ -331,7 +335,10 @@ impl PeerService for Served {
                     service.intake.take(message.entries.iter().map(Bytes::len).sum()).await;
                 }
                 match wire::to_append_request(message) {
-                    Ok(append) => Some((append, (requests, accepted))),
+                    Ok(append) => {
+                        group.record_leader(append.vote);
+                        Some((append, (requests, accepted)))
+                    }
                     Err(error) => {
                         tracing::error!(from = %accepted.node, %error, "cannot decode log entries from peer");
                         None

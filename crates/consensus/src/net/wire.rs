@@ -64,13 +64,14 @@ pub(crate) fn append_response(result: &StreamAppendResult<Types>) -> peer::Appen
         Err(StreamAppendError::Conflict(at)) => Message::Conflict(log_id(at)),
         Err(StreamAppendError::HigherVote(higher)) => Message::HigherVote(vote(higher)),
     };
-    peer::AppendResponse { result: Some(result) }
+    peer::AppendResponse { result: Some(result), other_leaders_silent_ms: 0 }
 }
 
 /// The response to a heartbeat. A conflict refers to the request's `prev_log_id`.
 pub(crate) fn heartbeat_response(
     response: AppendEntriesResponse<Types>,
     request: &AppendEntriesRequest<Types>,
+    silence_of_others: std::time::Duration,
 ) -> peer::AppendResponse {
     let result = match (response, request.prev_log_id) {
         (AppendEntriesResponse::Success, last) => Ok(last),
@@ -80,7 +81,8 @@ pub(crate) fn heartbeat_response(
         (AppendEntriesResponse::Conflict, None) => Ok(None),
         (AppendEntriesResponse::HigherVote(higher), _) => Err(StreamAppendError::HigherVote(higher)),
     };
-    append_response(&result)
+    let other_leaders_silent_ms = u64::try_from(silence_of_others.as_millis()).unwrap_or_default();
+    peer::AppendResponse { other_leaders_silent_ms, ..append_response(&result) }
 }
 
 pub(crate) fn to_append_response(message: peer::AppendResponse) -> io::Result<StreamAppendResult<Types>> {

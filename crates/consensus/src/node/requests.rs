@@ -107,7 +107,7 @@ impl Node {
                 match Box::pin(group.linearize()).await {
                     // The owner may have more by now.
                     Ok(()) if !group.is_owned() => return Err(ProposeError::NotOwner.into()),
-                    Ok(()) if group.may_act() => return Ok(()),
+                    Ok(()) if group.is_certain() => return Ok(()),
                     Ok(()) | Err(_) => await_leader(group).await,
                 }
             }

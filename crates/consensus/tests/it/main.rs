@@ -9,6 +9,7 @@ mod clock;
 mod membership;
 mod node;
 mod partition;
+mod permission;
 mod repair;
 mod restartable;
 mod suite;

@@ -145,6 +145,26 @@ async fn a_cut_off_leader_replies_to_commands_before_and_after_its_lease_ends() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_new_leader_knows_that_its_predecessor_has_served_no_read_since_the_cut() {
+    let cluster = Cluster::start(HEARTBEAT).await;
+    until("all nodes follow the first", || cluster.follows_first()).await;
+    let last_read = Instant::now();
+    assert_eq!(cluster.replica(0).linearize().await, Ok(()));
+    cluster.is_cut.send_replace(true);
+
+    let successor = || (1..3).map(|node| cluster.replica(node)).find(|replica| replica.is_leader());
+    until("another node leads", || successor().is_some()).await;
+    let successor = successor().unwrap();
+    assert_eq!(successor.linearize().await, Ok(()));
+    // No voter elects another leader while it hears from the first.
+    let silence = successor.predecessors_silence();
+    assert!((HEARTBEAT..last_read.elapsed()).contains(&silence), "{silence:?}");
+
+    cluster.is_cut.send_replace(false);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_refuses_connections_is_replaced_within_its_lease() {
     let heartbeat = Duration::from_secs(1);
     let cluster = Cluster::start(heartbeat).await;

@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use crate::world::{Mutant, World};
+use crate::{mutant::Mutant, world::World};
 
 /// Steps with faults per seed.
 const STEPS: u64 = 2_000;
@@ -82,6 +82,9 @@ fn every_broken_rule_is_noticed() {
         Mutant::AloneUnrecorded,
         Mutant::CaughtUpUnconfirmed,
         Mutant::CaughtUpAtOnce,
+        Mutant::AcknowledgeUncertain,
+        Mutant::ShortAtOnce,
+        Mutant::PredecessorsTooEarly,
     ] {
         let found = run(2_500, 3, Some(mutant)).and_then(|_| run(2_500, 2, Some(mutant)));
         let Err(violation) = found else { panic!("{mutant:?} is not caught") };

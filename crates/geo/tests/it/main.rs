@@ -4,6 +4,7 @@
 #![allow(clippy::print_stdout, reason = "how much was explored is the result")]
 
 mod clusters;
+mod mutant;
 mod shares;
 mod witness;
 mod world;

@@ -6,10 +6,12 @@ use std::{
     time::Duration,
 };
 
-use geo::{Claim, Lease, PeerClock, Standbys, Terms, Witness};
+use geo::{Claim, Lease, PeerClock, Span, Standbys, Terms, Witness};
 use ids::{Epoch, Position};
 use machine::{Lineage, OwnershipRow};
 use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
+
+use crate::mutant::Mutant;
 
 const TERMS: Terms = Terms { length: Duration::from_secs(8), margin: Duration::from_secs(1) };
 const STEP: Duration = Duration::from_millis(250);
@@ -61,48 +63,17 @@ impl Cluster {
 /// What is still on its way.
 enum Message {
     /// Consent to a cluster's probe.
-    Granted { to: usize, epoch: u64, probe: u64, is_alone: bool, quiet: Option<u64> },
+    Granted { to: usize, epoch: u64, probe: u64, span: Span, is_alone: bool, quiet: Option<u64> },
     /// Where a copy ended, and the time of its cluster.
     Progress { to: usize, from: usize, copy: Lineage, clock: Duration },
-}
-
-/// A rule that is broken.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Mutant {
-    /// A cluster takes over without what only the other standby has.
-    SkipCatchUp,
-    /// A new leader of the witness consents to anybody at once.
-    ForgetPromise,
-    /// An owner acknowledges what was confirmed although it may not act any more.
-    AcknowledgeLate,
-    /// Copies of any epoch count as confirmations.
-    IgnoreEpoch,
-    /// An owner acts in an epoch for which it has no consent.
-    AnyEpoch,
-    /// An owner acknowledges without any confirmation.
-    AcknowledgeWithoutCopy,
-    /// A standby confirms entries that it has heard of, before it has them.
-    ConfirmAtReceipt,
-    /// A standby appends entries to a history that differs from the owner's.
-    NoChain,
-    /// A lease counts from the arrival of the consent.
-    CountFromArrival,
-    /// A deposed leader of the witness goes on consenting.
-    StaleLeaderGrants,
-    /// An owner keeps its lease although its clock has stood still.
-    IgnoreStall,
-    /// An owner goes on alone without telling the witness.
-    AloneUnrecorded,
-    /// An owner says that its standby has caught up before that has confirmed anything.
-    CaughtUpUnconfirmed,
-    /// The witness forgets that an owner has gone on alone as soon as it is told, whatever it has promised.
-    CaughtUpAtOnce,
 }
 
 pub(crate) struct World {
     now: Duration,
     clusters: Vec<Cluster>,
     witness: Witness,
+    /// When any leader of the witness has last consented.
+    consented_at: Duration,
     pub(crate) ownership: Option<OwnershipRow>,
     messages: Vec<(Duration, Message)>,
     /// Links that drop everything: from, to. The witness has the number after the last cluster.
@@ -136,12 +107,14 @@ impl World {
             clocks: vec![PeerClock::new(now, now); count],
             compared: vec![now; count],
         };
-        let mut witness = Witness::new(now, TERMS, 0);
-        let ownership = witness.decide(now, None, (id(0), Epoch(1)), Claim::Own(Standbys::AsBefore));
+        let mut witness = Witness::new(now, now, TERMS, 0);
+        let ownership =
+            witness.decide(now, None, (id(0), Epoch(1)), Claim::Own(Standbys::AsBefore, Span::Full));
         Self {
             now,
             clusters: (0..count).map(cluster).collect(),
             witness,
+            consented_at: now,
             ownership,
             messages: Vec::new(),
             cuts: Default::default(),
@@ -180,6 +153,12 @@ impl World {
         last.owner == this && is_of_epoch && lease.is_held(self.clock(this)) && !self.is_paused(this)
     }
 
+    /// Whether a cluster answers, and begins calls.
+    fn is_certain(&self, this: usize) -> bool {
+        let is_ignored = self.mutant == Some(Mutant::AcknowledgeUncertain);
+        self.acts(this) && (self.clock(this) < self.clusters[this].lease.1.certain_until() || is_ignored)
+    }
+
     fn send(&mut self, message: Message) {
         let late = if self.random.random_bool(0.1) { 12_000 } else { 300 };
         if !self.random.random_bool(0.1) {
@@ -193,12 +172,15 @@ impl World {
         let epoch = Epoch(self.clusters[this].last().epoch);
         let witness = self.clusters.len();
         if !self.reaches(this, witness) {
-            return (self.mutant == Some(Mutant::StaleLeaderGrants) && matches!(claim, Claim::Own(_)))
+            return (self.mutant == Some(Mutant::StaleLeaderGrants) && matches!(claim, Claim::Own(..)))
                 .then_some(epoch.0);
         }
         let known = self.ownership?;
         let decided = self.witness.decide(self.now, Some(known), (id(this), epoch), claim)?;
-        self.ownership = Some(decided);
+        let is_hasty =
+            self.mutant == Some(Mutant::ShortAtOnce) && matches!(claim, Claim::Own(_, Span::Short));
+        self.ownership = Some(OwnershipRow { is_short: decided.is_short || is_hasty, ..decided });
+        self.consented_at = self.now;
         self.reaches(witness, this).then_some(decided.epoch.0)
     }
 
@@ -217,26 +199,30 @@ impl World {
             let standbys = self.standbys(this);
             let is_alone = standbys == Standbys::Lacking;
             let is_silent = is_alone && self.mutant == Some(Mutant::AloneUnrecorded);
+            // Now and then a node stops, or runs an older release.
+            let span = if self.random.random_bool(0.03) { Span::Full } else { Span::Short };
             if let Some(epoch) =
-                self.claim(this, Claim::Own(if is_silent { Standbys::AsBefore } else { standbys }))
+                self.claim(this, Claim::Own(if is_silent { Standbys::AsBefore } else { standbys }, span))
             {
                 let is_early = self.mutant == Some(Mutant::CaughtUpAtOnce);
                 if is_early && !is_alone {
                     self.ownership = self.ownership.map(|known| OwnershipRow { alone: None, ..known });
                 }
                 let quiet = self.witness.quiet(self.now);
-                self.send(Message::Granted { to: this, epoch, probe, is_alone, quiet });
+                self.send(Message::Granted { to: this, epoch, probe, span, is_alone, quiet });
                 return;
             }
         }
         let is_held = self.clusters[this].lease.1.is_held(now);
         if self.clusters[this].taken.filter(|_| is_held).is_none() {
             let probe = self.clusters[this].lease.1.probe(now);
-            let taken = self.claim(this, Claim::TakeOver { silent: Duration::ZERO });
+            let is_heard = self.others(this).contains(&self.clusters[this].last().owner);
+            let after = if is_heard { Span::Full } else { Span::Short };
+            let taken = self.claim(this, Claim::TakeOver { silent: Duration::ZERO, after });
             self.clusters[this].taken = taken;
             let Some(epoch) = taken.filter(|_| self.random.random_bool(0.9)) else { return };
             self.clusters[this].lease.0 = epoch;
-            self.clusters[this].lease.1.granted(probe);
+            self.clusters[this].lease.1.granted(probe, Span::Full);
         }
         let Some(epoch) = self.clusters[this].taken else { return };
         if !self.is_healed && self.random.random_bool(0.3) {
@@ -314,14 +300,14 @@ impl World {
                 Message::Granted { to, .. } | Message::Progress { to, .. } if self.is_paused(to) => {
                     self.messages.push((self.clusters[to].paused_until, message));
                 }
-                Message::Granted { to, epoch, mut probe, is_alone, quiet } => {
+                Message::Granted { to, epoch, mut probe, span, is_alone, quiet } => {
                     let (now, lease) = (self.clock(to), &mut self.clusters[to].lease);
                     if self.mutant == Some(Mutant::CountFromArrival) {
                         probe = lease.1.probe(now);
                     }
                     lease.0 = lease.0.max(epoch);
                     let before = lease.1.until();
-                    lease.1.granted(probe);
+                    lease.1.granted(probe, span);
                     let (until, end) = (lease.1.until(), self.clusters[to].lineage());
                     let cluster = &mut self.clusters[to];
                     if until > before {
@@ -351,8 +337,8 @@ impl World {
             Some(Mutant::AcknowledgeWithoutCopy) => true,
             _ => here.is_held_by(copy),
         });
-        let may_act =
-            self.acts(this) || self.mutant == Some(Mutant::AcknowledgeLate) && cluster.last().owner == this;
+        let may_act = self.is_certain(this)
+            || self.mutant == Some(Mutant::AcknowledgeLate) && cluster.last().owner == this;
         // The first entry of an epoch acknowledges nothing.
         if (is_held || self.clock(this) < cluster.alone_until) && may_act && here.position > here.begin {
             // It stands for the earlier entries of its epoch.
@@ -407,7 +393,10 @@ impl World {
             40..46 => {
                 let is_free = self.mutant == Some(Mutant::ForgetPromise);
                 let term = u64::try_from(self.now.as_millis()).unwrap();
-                self.witness = Witness::new(if is_free { Duration::ZERO } else { self.now }, TERMS, term);
+                let is_early = is_free || self.mutant == Some(Mutant::PredecessorsTooEarly);
+                let until = if is_early { Duration::ZERO } else { self.consented_at };
+                self.witness =
+                    Witness::new(if is_free { Duration::ZERO } else { self.now }, until, TERMS, term);
             }
             // Another node leads the cluster. Responses to its predecessor do not reach it.
             46..52 => {
@@ -464,7 +453,7 @@ impl World {
         // After a pause, a replaced owner may act for the rest of its lease. What it acknowledges must still survive.
         let is_bound = |this: &usize| self.now >= self.clusters[*this].paused_until + TERMS.length;
         let acting: Vec<usize> =
-            (0..self.clusters.len()).filter(|this| self.acts(*this)).filter(is_bound).collect();
+            (0..self.clusters.len()).filter(|this| self.is_certain(*this)).filter(is_bound).collect();
         if acting.len() > 1 {
             return Err(format!("{acting:?} act at the same time"));
         }

@@ -184,7 +184,7 @@ pub(crate) fn rows() -> Vec<(String, Key, Row)> {
     all.push((Key::Unreferenced(Digest([96; 32])), Row::Unreferenced(unreferenced)));
     all.push((Key::CacheCleared("t".into()), Row::CacheCleared(Position(125))));
     all.push((Key::Ownership("o".into()), Row::Ownership(Box::new(ownership()))));
-    let alone = machine::OwnershipRow { alone: Some(163), ..ownership() };
+    let alone = machine::OwnershipRow { alone: Some(163), is_short: true, ..ownership() };
     all.push((Key::Ownership("p".into()), Row::Ownership(Box::new(alone))));
     all.push((
         Key::Shard,

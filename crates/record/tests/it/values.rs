@@ -257,7 +257,7 @@ fn import(durability: Durability) -> Command {
 }
 
 pub(crate) fn ownership() -> OwnershipRow {
-    OwnershipRow { owner: 160, epoch: Epoch(161), begun: Epoch(162), alone: None }
+    OwnershipRow { owner: 160, epoch: Epoch(161), begun: Epoch(162), alone: None, is_short: false }
 }
 
 fn command_name(command: &Command) -> &'static str {

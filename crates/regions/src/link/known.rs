@@ -17,6 +17,8 @@ use super::messages::to_cluster;
 
 /// How long an answer counts as news.
 pub(crate) const NEWS_MAX: Duration = Duration::from_secs(4);
+/// A cluster that is silent for this long has missed two answers, and may be lost.
+const SILENCE_MIN: Duration = Duration::from_millis(2_500);
 /// A node that is silent for this long while others of its cluster answer has probably been removed.
 const ABSENCE_MAX: Duration = Duration::from_secs(300);
 
@@ -61,6 +63,10 @@ struct Cluster {
 impl Cluster {
     fn is_news(&self) -> bool {
         self.heard_at.is_some_and(|at| at.elapsed() < NEWS_MAX)
+    }
+
+    fn is_answering(&self) -> bool {
+        self.heard_at.is_some_and(|at| at.elapsed() < SILENCE_MIN)
     }
 }
 
@@ -260,6 +266,16 @@ impl Known {
         is_silent.then(|| self.failure())
     }
 
+    /// Whether a cluster has answered one of the last two questions.
+    pub(crate) fn is_answering(&self, cluster: u128) -> bool {
+        self.clusters.get(&cluster).is_some_and(Cluster::is_answering)
+    }
+
+    /// Whether a cluster has answered this node, and no longer does. One that never has may still be starting.
+    pub(crate) fn has_fallen_silent(&self, cluster: u128) -> bool {
+        self.clusters.contains_key(&cluster) && !self.is_answering(cluster)
+    }
+
     /// What says most about why a cluster does not answer.
     fn failure(&self) -> Status {
         let mut failures = self.nodes.iter().filter_map(|node| node.failure.as_ref());
@@ -285,7 +301,7 @@ impl Known {
         self.clusters.iter().any(|(id, cluster)| {
             cluster.shards.get(&shard).is_some_and(|copy| {
                 let is_ahead = copy.epoch == here.epoch.0 && copy.position > here.position.0;
-                copy.epoch > here.epoch.0 || is_ahead && rank(*id, copy).1 && cluster.is_news()
+                copy.epoch > here.epoch.0 || is_ahead && rank(*id, copy).1 && cluster.is_answering()
             })
         })
     }
@@ -326,7 +342,7 @@ impl Known {
 
     /// The cluster whose entries others apply: the owner of a shard or, while that is silent, whoever has most of them.
     pub(crate) fn source(&self, shard: ShardId) -> Option<u128> {
-        let clusters = self.clusters.iter().filter(|(_, cluster)| cluster.is_news());
+        let clusters = self.clusters.iter().filter(|(_, cluster)| cluster.is_answering());
         let copies = clusters.filter_map(|(id, cluster)| Some((*id, cluster.shards.get(&shard)?)));
         copies.max_by_key(|(id, copy)| rank(*id, copy)).map(|(id, _)| id)
     }

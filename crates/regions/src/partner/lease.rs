@@ -1,6 +1,9 @@
 //! The consent of the witness that this node holds, and how a paused machine loses it.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::AtomicBool},
+    time::Duration,
+};
 
 use consensus::Permission;
 use geo::{Lease, Standbys, Terms};
@@ -25,6 +28,8 @@ pub(crate) struct Consent {
     /// The epoch that this node may begin while it has the consent, as leader of the first shard in a term.
     pub(crate) taken: Mutex<Option<(u64, Epoch)>>,
     pub(crate) alone: Mutex<Alone>,
+    /// Whether this node is about to stop, and probably to start again.
+    pub(crate) is_stopping: AtomicBool,
 }
 
 /// Whether this cluster goes on without its standbys.
@@ -41,7 +46,14 @@ impl Consent {
     pub(crate) fn new((witness, name): (Vec<Endpoint>, String), token: Option<Bearer>) -> Self {
         let (witness, lease) =
             (Mutex::new(Arc::new(Nodes::new(&witness, token))), Mutex::new((Epoch(0), Lease::new(TERMS))));
-        Self { witness, name, lease, taken: Mutex::default(), alone: Mutex::default() }
+        Self {
+            witness,
+            name,
+            lease,
+            taken: Mutex::default(),
+            alone: Mutex::default(),
+            is_stopping: AtomicBool::new(false),
+        }
     }
 }
 

@@ -7,10 +7,11 @@ use futures_util::{StreamExt as _, stream::FuturesOrdered};
 use ids::Epoch;
 use machine::MoveCause;
 use proto::peer::FollowRequest;
+use tokio::time::Instant;
 use tonic::{Code, Status};
 
 use crate::{
-    link::{compare, from_cluster, last_entry, within},
+    link::{WAITING_INTERVAL, compare, from_cluster, last_entry, within},
     moves::succession,
     partner::{COPY_AGAIN, Partner},
 };
@@ -19,6 +20,8 @@ use crate::{
 const IN_FLIGHT_MAX: usize = 64;
 /// Without a message for this long, the connection counts as broken.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
+/// Without a message for this long, one is overdue, and another cluster may have become the source.
+const OVERDUE: Duration = Duration::from_millis(1_500);
 /// Number of messages without entries after which a node that should have some is left.
 const QUIET_MAX: usize = 3;
 /// Pause before another attempt to follow.
@@ -95,7 +98,7 @@ impl Follower<'_> {
         let is_lost = is_owner && (status.code() == Code::DataLoss || is_purged);
         if !is_lost {
             tracing::debug!(%shard, reason = status.message(), "lost the shard's owner; retrying");
-            return RETRY_PAUSE;
+            return if self.is_superseded(source) { WAITING_INTERVAL } else { RETRY_PAUSE };
         }
         if group.is_owned()
             && let Some(owner) = partner.later_owner(group)
@@ -113,28 +116,29 @@ impl Follower<'_> {
         STUCK_PAUSE
     }
 
+    /// Whether another cluster is the owner, or has more entries while the owner is silent.
+    fn is_superseded(&self, source: u128) -> bool {
+        self.partner.known.lock().source(self.group.shard()).is_some_and(|best| best != source)
+    }
+
     async fn apply_entries(&self, source: u128, node: usize) -> Result<Infallible, Status> {
         let (partner, group) = (self.partner, self.group);
         let mut node = partner.follow_client(node);
         let request = partner.request(FollowRequest { called: from_cluster(source), ..last_entry(group) });
-        let silent = || Status::deadline_exceeded("the owner does not answer");
+        let superseded = || Status::aborted("another cluster is the owner, or has more entries");
         let mut entries = within(SILENCE_MAX, node.follow(request)).await?;
         let (mut in_flight, mut quiet) = (FuturesOrdered::new(), 0);
-        let silence = tokio::time::sleep(SILENCE_MAX);
-        tokio::pin!(silence);
+        let (mut progressed, check) = (Instant::now(), tokio::time::sleep(OVERDUE));
+        tokio::pin!(check);
         loop {
             tokio::select! {
                 message = entries.message(), if in_flight.len() < IN_FLIGHT_MAX => {
                     let message = message?.ok_or_else(|| Status::unavailable("the stream has ended"))?;
-                    silence.as_mut().reset(tokio::time::Instant::now() + SILENCE_MAX);
+                    progressed = Instant::now();
                     compare(group, message.compared, &message.digest)?;
-                    let best = {
-                        let mut known = partner.known.lock();
-                        known.set_stuck(group.shard(), None);
-                        known.source(group.shard())
-                    };
-                    if best.is_some_and(|best| best != source) {
-                        return Err(Status::aborted("another cluster is the owner, or has more entries"));
+                    partner.known.lock().set_stuck(group.shard(), None);
+                    if self.is_superseded(source) {
+                        return Err(superseded());
                     }
                     // Another node of the owner has entries that this one does not get: it may be cut off.
                     let is_behind = partner.lag(group).is_some_and(|lag| lag.entries > 0);
@@ -149,9 +153,17 @@ impl Follower<'_> {
                 }
                 Some(applied) = in_flight.next() => {
                     applied.map_err(|error| Status::aborted(error.to_string()))?;
-                    silence.as_mut().reset(tokio::time::Instant::now() + SILENCE_MAX);
+                    progressed = Instant::now();
                 }
-                () = &mut silence => return Err(silent()),
+                () = &mut check => {
+                    if progressed.elapsed() >= SILENCE_MAX {
+                        return Err(Status::deadline_exceeded("the owner does not answer"));
+                    }
+                    if self.is_superseded(source) {
+                        return Err(superseded());
+                    }
+                    check.as_mut().reset((progressed + OVERDUE).max(Instant::now() + WAITING_INTERVAL));
+                }
             }
         }
     }

@@ -3,11 +3,14 @@
 //! A node of the owner acts only while the witness consents. Once it has not for long enough, another cluster takes
 //! over. The rules are those of [`geo::Witness`].
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use consensus::{Group, Leadership, Node, Permission, ProposeError};
 use futures_util::future::join_all;
-use geo::{Claim, Standbys};
+use geo::{Claim, Span, Standbys};
 use ids::Epoch;
 use machine::MoveCause;
 use mesh::Patience;
@@ -65,7 +68,9 @@ impl Partner {
             Ok(ConsentResponse { epoch: None, .. }) => {
                 (names_no_owner(node) && !is_restored(node)).then_some(NAME_TAKEN)
             }
-            Ok(answer) => (claim == Claim::Own(Standbys::Lacking) && !answer.alone).then_some(NOT_FINALIZED),
+            Ok(answer) => {
+                (matches!(claim, Claim::Own(Standbys::Lacking, _)) && !answer.alone).then_some(NOT_FINALIZED)
+            }
             Err(status) => Some(status.message()),
         };
         self.known.lock().set_witness(problem.map(str::to_owned));
@@ -75,7 +80,7 @@ impl Partner {
         {
             let mut lease = consent.lease.lock();
             lease.0 = lease.0.max(Epoch(epoch));
-            lease.1.granted(probe);
+            lease.1.granted(probe, if answer.short { Span::Short } else { Span::Full });
         }
         Some(answer)
     }
@@ -90,6 +95,7 @@ impl Partner {
             let before = if before.epoch == epoch { before } else { Permission::NONE };
             self.acts.send_replace(Permission {
                 until: if is_current { until } else { before.until },
+                certain_until: lease.certain_until(),
                 consented_until: until,
                 alone_until: if is_alone { until } else { Duration::ZERO },
                 epoch,
@@ -114,7 +120,11 @@ impl Partner {
             return false;
         }
         let (epoch, standbys) = (epoch(node), consent.alone.lock().standbys);
-        let answer = self.claim(node, consent, Claim::Own(standbys)).await;
+        // An unprotected shard has answers that do not wait for certainty. A restart is worth waiting for.
+        let is_replaceable =
+            !consent.is_stopping.load(Ordering::Relaxed) && node.groups().values().all(Group::is_protected);
+        let span = if is_replaceable { Span::Short } else { Span::Full };
+        let answer = self.claim(node, consent, Claim::Own(standbys, span)).await;
         let Some(answer) = answer.filter(|answer| answer.epoch == Some(epoch.0)) else { return false };
         {
             let mut alone = consent.alone.lock();
@@ -183,22 +193,23 @@ impl Partner {
         let is_held = consent.lease.lock().1.is_held(node.clock().boot());
         let is_valid = |(of, taken): &(u64, Epoch)| *of == term && is_held && *taken > epoch(node);
         let taken = consent.taken.lock().filter(is_valid);
-        let epoch = if let Some((_, epoch)) = taken {
-            epoch
+        let (epoch, answer) = if let Some((_, epoch)) = taken {
+            (epoch, None)
         } else {
             let Some(silent) = self.silence(node, &groups) else { return };
             if self.clusters > 2 && !first.is_owned() && self.leaves_takeover(node, first.standing().owner) {
                 return;
             }
-            let Some(epoch) = self.ask_witness(node, consent, Claim::TakeOver { silent }).await else {
-                return;
-            };
+            let has_fallen_silent = self.known.lock().has_fallen_silent(first.standing().owner);
+            let after = if has_fallen_silent { Span::Short } else { Span::Full };
+            let answer = self.claim(node, consent, Claim::TakeOver { silent, after }).await;
+            let Some(epoch) = answer.and_then(|answer| answer.epoch).map(Epoch) else { return };
             tracing::warn!(
                 epoch = epoch.0,
                 "the owner is silent, and the witness agrees: taking over all shards"
             );
             *consent.taken.lock() = Some((term, epoch));
-            epoch
+            (epoch, answer)
         };
         // Again, now that the owner acknowledges nothing any more. What is missing arrives meanwhile.
         if self.clusters > 2 && !self.has_everything(node, &groups).await {
@@ -220,6 +231,10 @@ impl Partner {
             tracing::error!(%error, "cannot take over the first shard; retrying");
         } else if first.is_owned() && first.standing().lineage.epoch == epoch {
             self.take(others, cluster, epoch).await;
+            // A renewal would take two more round trips.
+            if let Some(answer) = answer {
+                self.permit_with(node, consent, &answer, false).await;
+            }
         }
     }
 
@@ -274,31 +289,33 @@ impl Partner {
     /// Whether this cluster has everything that one of the others has. The owner may have acknowledged what only one of
     /// its standbys had.
     async fn has_everything(&self, node: &Node, groups: &[&Group]) -> bool {
-        let (sender, mut found) = watch::channel(false);
-        let heard = |described: &DescribeResponse| {
-            if groups.iter().all(|group| covers(group, described)) {
-                sender.send_replace(true);
+        let (answers, mut arrived) = watch::channel(Vec::new());
+        let heard = |described: &DescribeResponse| answers.send_modify(|all| all.push(described.clone()));
+        let has_all = || answers.borrow().iter().any(|there| groups.iter().all(|group| covers(group, there)));
+        let request = DescribeRequest { current: true, ..DescribeRequest::default() };
+        // Without waiting for the owner, which is silent. What is missing may arrive meanwhile.
+        let caught_up = async {
+            while !has_all() {
+                let _ = tokio::time::timeout(POLL, arrived.changed()).await;
             }
         };
-        let request = DescribeRequest { current: true, ..DescribeRequest::default() };
-        // Without waiting for the owner, which is silent.
-        let found = async { found.wait_for(|found| *found).await.is_ok() };
         tokio::select! {
-            found = found => found,
-            () = self.describe(node, request, heard) => *sender.borrow(),
+            () = caught_up => true,
+            () = self.describe(node, request, heard) => has_all(),
         }
     }
 }
 
 fn request(node: &Node, consent: &Consent, claim: Claim) -> ConsentRequest {
     let standbys = match claim {
-        Claim::Own(Standbys::Lacking) => Some(consent_request::Standbys::Lacking(Empty {})),
-        Claim::Own(Standbys::CaughtUp { quiet }) => Some(consent_request::Standbys::CaughtUp(quiet)),
+        Claim::Own(Standbys::Lacking, _) => Some(consent_request::Standbys::Lacking(Empty {})),
+        Claim::Own(Standbys::CaughtUp { quiet }, _) => Some(consent_request::Standbys::CaughtUp(quiet)),
         _ => None,
     };
+    let short = matches!(claim, Claim::Own(_, Span::Short) | Claim::TakeOver { after: Span::Short, .. });
     let claim = match claim {
-        Claim::Own(_) => consent_request::Claim::Own(Empty {}),
-        Claim::TakeOver { silent } => consent_request::Claim::TakeOverAfterMs(millis(silent)),
+        Claim::Own(..) => consent_request::Claim::Own(Empty {}),
+        Claim::TakeOver { silent, .. } => consent_request::Claim::TakeOverAfterMs(millis(silent)),
         Claim::Restore => consent_request::Claim::Restore(Empty {}),
         Claim::HandOver { to } => consent_request::Claim::HandOverTo(from_cluster(to)),
     };
@@ -310,6 +327,7 @@ fn request(node: &Node, consent: &Consent, claim: Claim) -> ConsentRequest {
         id: rand::random(),
         region: node.identity().region.0.into(),
         standbys,
+        short,
     }
 }
 

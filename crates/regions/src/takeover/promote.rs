@@ -86,7 +86,7 @@ impl Regions {
     ) -> Result<Promoted, ApiError> {
         let node = &self.node;
         let all: Vec<&Group> = node.groups().values().collect();
-        if all.iter().all(|group| group.is_owned() && group.may_act()) {
+        if all.iter().all(|group| group.is_owned() && group.is_certain()) {
             return Ok(Promoted { role: ClusterRole::OWNER, shards: 0 });
         }
         let conflict = |detail: String| ApiError::new(error::CONFLICT, detail);

@@ -6,7 +6,7 @@ use std::time::Duration;
 const SETTLED: Duration = Duration::from_secs(300);
 /// Keeps standbys that started together from waiting for each other.
 const MARGIN: Duration = Duration::from_secs(10);
-/// The other standby has had some seconds to take over by then: the owner's lease ends after nine.
+/// The other standby has had some seconds to take over by then: the owner's lease ends after nine at the latest.
 const OWNER_SILENCE_MAX: Duration = Duration::from_secs(13);
 
 /// Whether a standby leaves the takeover to the other one for now, given for how long each has been steady.

@@ -2,7 +2,7 @@
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
-use geo::{Claim, Standbys};
+use geo::{Claim, Span, Standbys};
 use ids::{Epoch, RegionId};
 use machine::{Command, Feature, Key, Read as _, Row};
 use parking_lot::Mutex;
@@ -61,11 +61,15 @@ impl Consents {
         leader.confirm().await?;
         let set = self.set(&request.of)?;
         let mut set = set.lock_owned().await;
+        let silence = leader.group.predecessors_silence();
         let (term, now) = (leader.term, leader.clock.boot());
         if set.as_ref().is_some_and(|set| set.term > term) {
             return Err(Status::unavailable("this node has been elected again meanwhile"));
         }
-        let new = || Set { term, rules: geo::Witness::new(now, TERMS, term), last_change: None };
+        let new = || {
+            let predecessors_until = now.saturating_sub(silence);
+            Set { term, rules: geo::Witness::new(now, predecessors_until, TERMS, term), last_change: None }
+        };
         let remembered = set.take().filter(|set| set.term == term).unwrap_or_else(new);
         let Set { rules, last_change, .. } = set.insert(remembered);
         if let Some((_, response)) = last_change.filter(|(id, _)| *id == request.id && *id != 0) {
@@ -89,6 +93,7 @@ impl Consents {
             epoch: Some(ownership.epoch.0),
             alone: ownership.alone.is_some(),
             quiet: ownership.alone.and_then(|_| rules.quiet(now)),
+            short: matches!(claim, Claim::Own(_, Span::Short)),
             revision: machine::world::revision(&leader.group.latest()),
         };
         if Some(ownership) == known {
@@ -98,7 +103,7 @@ impl Consents {
         // A task, because the caller may leave, and the next claim must find the row as it will be.
         let recording = tokio::spawn(async move {
             recorded.await.map_err(|error| Status::unavailable(error.to_string()))?;
-            if let Some(set) = set.as_mut().filter(|_| !matches!(claim, Claim::Own(_))) {
+            if let Some(set) = set.as_mut().filter(|_| !matches!(claim, Claim::Own(..))) {
                 set.last_change = Some((request.id, response));
             }
             Ok(response)
@@ -107,16 +112,19 @@ impl Consents {
     }
 }
 
-/// Below the feature level of `has_world`, the witness cannot record that an owner goes on alone.
+/// Below the feature level of `has_world`, the witness can record neither that an owner goes on alone, nor that it may
+/// be replaced early.
 fn claim(request: &ConsentRequest, has_world: bool) -> Result<Claim, Status> {
+    let span = if request.short && has_world { Span::Short } else { Span::Full };
+    let standbys = match request.standbys.filter(|_| has_world) {
+        None => Standbys::AsBefore,
+        Some(consent_request::Standbys::Lacking(_)) => Standbys::Lacking,
+        Some(consent_request::Standbys::CaughtUp(quiet)) => Standbys::CaughtUp { quiet },
+    };
     Ok(match &request.claim {
-        Some(consent_request::Claim::Own(_)) => Claim::Own(match request.standbys.filter(|_| has_world) {
-            None => Standbys::AsBefore,
-            Some(consent_request::Standbys::Lacking(_)) => Standbys::Lacking,
-            Some(consent_request::Standbys::CaughtUp(quiet)) => Standbys::CaughtUp { quiet },
-        }),
+        Some(consent_request::Claim::Own(_)) => Claim::Own(standbys, span),
         Some(consent_request::Claim::TakeOverAfterMs(silent)) => {
-            Claim::TakeOver { silent: Duration::from_millis(*silent) }
+            Claim::TakeOver { silent: Duration::from_millis(*silent), after: span }
         }
         Some(consent_request::Claim::Restore(_)) => Claim::Restore,
         Some(consent_request::Claim::HandOverTo(to)) => Claim::HandOver { to: to_cluster(to)? },

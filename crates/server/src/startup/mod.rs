@@ -44,6 +44,8 @@ use crate::{Config, doctor::Doctor, error::StartError, vendors};
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long it may take to record what the calls that are broken off have used.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a node that stops waits for the witness, which may be stopping too.
+const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a start waits for the first ticks, which need a quorum.
 const FIRST_TICK_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -265,7 +267,9 @@ impl Server {
             tracing::warn!(left, "drain timed out with work in flight; it will be dispatched again");
             let _ = tokio::time::timeout(COUNT_TIMEOUT, self.gateway.cluster.stop_calls()).await;
         }
-        self.gateway.node.drain().await;
+        let announced =
+            tokio::time::timeout(ANNOUNCE_TIMEOUT, Box::pin(self.gateway.regions.announce_stop()));
+        let _ = tokio::join!(self.gateway.node.drain(), announced);
         let left = drain.saturating_sub(began.elapsed());
         let _ = tokio::time::timeout(left, self.gateway.sessions.attended.finish()).await;
         self.sla_tasks.stop().await;
