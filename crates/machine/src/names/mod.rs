@@ -123,7 +123,8 @@ pub enum NameUpdate {
 }
 
 impl ShardRow {
-    /// The row after a restore or a recovery, which voids the shard's markers and its record of a complete directory.
+    /// The row after a restore, a recovery or a forced takeover. Those void the shard's markers, and its record of a
+    /// complete directory.
     #[must_use]
     pub fn restored(self, tables: &impl Read) -> Self {
         let first = Key::Marker(Box::new(Name::new(NameKind::Lock, "", "")));

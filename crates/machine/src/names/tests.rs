@@ -6,7 +6,8 @@ use proptest::prelude::*;
 
 use super::{marker::CLAIM_MS, *};
 use crate::{
-    Command, Input, LockRow, MACHINE_VERSION, MemoryPolicy, MemoryTables, MemoryUpdate, apply, namespace,
+    Command, Input, LockRow, MACHINE_VERSION, MemoryPolicy, MemoryTables, MemoryUpdate, MoveCause,
+    Succession, apply, namespace,
 };
 
 /// A shard with its own clock.
@@ -87,6 +88,17 @@ fn a_restored_shard_holds_no_name() {
     let restored = shard.tables.shard().restored(&shard.tables);
     shard.tables.put(Key::Shard, Row::Shard(Box::new(restored)));
     assert!(!holds_name(&shard.tables, &lock()));
+}
+
+#[test]
+fn only_a_forced_takeover_voids_names() {
+    let mut shard = Shard::new();
+    shard.hold(&lock());
+    for (owner, cause) in [(1, MoveCause::Handover), (2, MoveCause::Failover), (3, MoveCause::Forced)] {
+        let succession = Some(Box::new(Succession { location: String::new(), cause }));
+        shard.apply(Command::BeginEpoch { owner, epoch: ids::Epoch(0), succession });
+        assert_eq!(holds_name(&shard.tables, &lock()), cause != MoveCause::Forced);
+    }
 }
 
 #[test]
