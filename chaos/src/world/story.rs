@@ -5,7 +5,7 @@ use std::{ops::Range, time::Duration};
 use anyhow::{Context as _, ensure};
 use futures_util::{
     FutureExt as _,
-    future::{join, join_all, try_join_all},
+    future::{join, join_all, try_join, try_join_all},
 };
 use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
 use rustix::process::Signal;
@@ -28,6 +28,8 @@ use crate::{launcher::NAMES, report::Injected};
 const CUT_OFF: Duration = Duration::from_secs(2);
 /// How long a single link is cut at least: longer than any lease.
 const LINK_CUT: Duration = Duration::from_secs(10);
+/// How many names each region uses for the first time meanwhile.
+const NEW_KEYS: usize = 10;
 /// Sessions move back after five steady minutes.
 const MOVE_BACK_TIMEOUT: Duration = Duration::from_secs(8 * 60);
 
@@ -230,7 +232,15 @@ impl<'a> Story<'a> {
         self.hosts.cut(|source, target| {
             (source, target) == (from, to) || (is_both && (target, source) == (from, to))
         });
-        join(sleep(LINK_CUT), self.clients.until_going_on()).await.1?;
+        // Among so many new keys, each region has some whose directory is beyond the cut.
+        let round: u32 = rand::random();
+        let first_uses = (0..NAMES.len() * NEW_KEYS).map(async |number| {
+            let start = Call::start(&format!("cut-{round}-{number}"), json!({"workflow": clients::WORKFLOW}));
+            let region = number % NAMES.len();
+            self.load.start(region, &start.region(region)).await
+        });
+        let going_on = try_join(try_join_all(first_uses), self.clients.until_going_on());
+        join(sleep(LINK_CUT), going_on).await.1?;
         ensure!(self.hosts.packets_cut() > packets, "the cut has affected no packet");
         self.hosts.heal();
         let after = status::until_owners(self.load, None).await?;

@@ -1,31 +1,40 @@
 //! Takes the questions of a node to the other regions of its world, and to their witness.
 //!
 //! Nobody tells a node which cluster owns the sessions of another region, or which node leads the witness. It tries
-//! their nodes in turn, and stays with the one that has answered.
+//! their nodes in turn, and stays with the one that has answered. If the owner stays silent, the region's standbys pass
+//! the question on, so that one broken link separates no regions.
 //!
 //! - **Invariant:** a question may arrive several times, also after its answer.
 //! - **Not here:** what the questions mean; replication between the clusters of one region, which is in `regions`.
 
+mod detour;
 mod nodes;
 mod token;
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use ids::RegionId;
 use parking_lot::RwLock;
 use proto::peer::{
-    RegionQuestion, WitnessQuestion, region_answer, region_question,
+    RegionAnswer, RegionQuestion, WitnessQuestion, region_answer, region_question,
     region_service_client::RegionServiceClient, witness_answer, witness_question,
     world_service_client::WorldServiceClient,
 };
-use tonic::transport::Endpoint;
+use tonic::{metadata::MetadataValue, transport::Endpoint};
 
+use self::detour::Ways;
+
+pub use detour::DETOUR_HEADER;
 pub use nodes::{Nodes, Patience, is_silence, summarize};
 pub use token::{Bearer, authorized};
 pub use tonic::{Code, Status};
 
 /// Maximum size of a message between clusters: several entries, of which one may be large.
 pub const MESSAGE_BYTES_MAX: usize = 64 << 20;
+/// When the next standby is asked. Those in the caller's own location have the same broken link.
+const DETOUR_NEXT_AFTER: Duration = Duration::from_secs(1);
+const PASS_ON_PATIENCE: Patience =
+    Patience { next_after: Duration::from_secs(2), timeout: Duration::from_secs(10) };
 
 /// The regions of a world.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -60,15 +69,20 @@ pub struct Mesh(RwLock<Arc<Links>>);
 #[derive(Debug)]
 struct Links {
     layout: Arc<Layout>,
-    regions: BTreeMap<RegionId, Nodes>,
+    regions: BTreeMap<RegionId, Ways>,
     witness: Option<Nodes>,
 }
 
 impl Links {
     fn new(Routes { layout, regions, witness, token, witness_token }: Routes) -> Arc<Self> {
-        let regions = regions.into_iter().map(|(region, nodes)| (region, Nodes::new(&nodes, token.clone())));
+        let regions = regions.into_iter().map(|(region, nodes)| (region, Ways::new(&nodes, token.clone())));
         let witness = (!witness.is_empty()).then(|| Nodes::new(&witness, witness_token));
         Arc::new(Self { layout: Arc::new(layout), regions: regions.collect(), witness })
+    }
+
+    fn ways_to(&self, region: u32) -> Result<&Ways, Status> {
+        let ways = u16::try_from(region).ok().and_then(|number| self.regions.get(&RegionId(number)));
+        ways.ok_or_else(|| Status::failed_precondition(format!("[mesh] has no region number {region}")))
     }
 }
 
@@ -111,14 +125,25 @@ impl Mesh {
         body: region_question::Body,
         patience: Patience,
     ) -> Result<region_answer::Body, Status> {
+        let (links, question) = (self.links(), RegionQuestion { region: region.0.into(), body: Some(body) });
+        let ways = links.ways_to(question.region)?;
+        let direct = ask_owner(&ways.direct, question.clone(), patience, false);
+        let detour =
+            ask_owner(&ways.detour, question, Patience { next_after: DETOUR_NEXT_AFTER, ..patience }, true);
+        Box::pin(ways.first_answer(direct, patience.next_after, detour))
+            .await?
+            .body
+            .ok_or_else(unknown_answer)
+    }
+
+    /// Passes a question with [`DETOUR_HEADER`] on to the owner, which passes it no further.
+    ///
+    /// # Errors
+    ///
+    /// As those of [`Mesh::ask_region`].
+    pub async fn pass_on(&self, question: RegionQuestion) -> Result<RegionAnswer, Status> {
         let links = self.links();
-        let unknown = || Status::failed_precondition(format!("[mesh] has no region number {}", region.0));
-        let nodes = links.regions.get(&region).ok_or_else(unknown)?;
-        let question = RegionQuestion { region: region.0.into(), body: Some(body) };
-        let answer = nodes.call(question, patience, |channel, request| async move {
-            RegionServiceClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX).ask(request).await
-        });
-        Box::pin(answer).await?.body.ok_or_else(unknown_answer)
+        Box::pin(ask_owner(&links.ways_to(question.region)?.direct, question, PASS_ON_PATIENCE, false)).await
     }
 
     /// Asks the leader of the witness.
@@ -143,6 +168,21 @@ impl Mesh {
             });
         Box::pin(answer).await?.body.ok_or_else(unknown_answer)
     }
+}
+
+async fn ask_owner(
+    nodes: &Nodes,
+    question: RegionQuestion,
+    patience: Patience,
+    is_detour: bool,
+) -> Result<RegionAnswer, Status> {
+    let answer = nodes.call(question, patience, |channel, mut request| async move {
+        if is_detour {
+            request.metadata_mut().insert(DETOUR_HEADER, MetadataValue::from_static("1"));
+        }
+        RegionServiceClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX).ask(request).await
+    });
+    answer.await
 }
 
 fn unknown_answer() -> Status {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use consensus::Group;
-use mesh::MESSAGE_BYTES_MAX;
+use mesh::{DETOUR_HEADER, MESSAGE_BYTES_MAX};
 use proto::peer::{
     RegionAnswer, RegionQuestion, region_answer, region_question,
     region_service_server::{RegionService, RegionServiceServer},
@@ -29,13 +29,16 @@ pub(super) fn server(
 #[tonic::async_trait]
 impl RegionService for Service {
     async fn ask(&self, request: Request<RegionQuestion>) -> Reply<RegionAnswer> {
+        let is_detour = request.metadata().contains_key(DETOUR_HEADER);
         let (gateway, RegionQuestion { region, body }) = (&self.gateway, request.into_inner());
         let own = gateway.node.identity().region.0;
         if region != u32::from(own) {
             return Err(Status::unavailable(format!("a node in [mesh] holds region {own}, not {region}")));
         }
         if !gateway.node.groups().values().all(Group::is_owned) {
-            return Err(Status::unavailable("this cluster is a standby"));
+            let mesh = gateway.cluster.mesh().filter(|_| is_detour);
+            let mesh = mesh.ok_or_else(|| Status::unavailable("this cluster is a standby"))?;
+            return mesh.pass_on(RegionQuestion { region, body }).await.map(Response::new);
         }
         let body = match body {
             Some(region_question::Body::Source(question)) => {

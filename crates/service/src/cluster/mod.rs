@@ -72,6 +72,11 @@ impl Cluster {
         self.shards.node()
     }
 
+    /// The other regions, if the node knows any.
+    pub fn mesh(&self) -> Option<&Arc<mesh::Mesh>> {
+        self.shards.mesh()
+    }
+
     /// Follows the state of the world.
     pub fn follower(&self) -> Arc<Follower> {
         Arc::clone(&self.follower)
