@@ -18,5 +18,5 @@ pub use consensus::scheduling::runtime;
 pub use error::StartError;
 pub use providers::{Redactor, Route, Secret};
 pub use secrets::{is_reference, is_stored, variables as variables_of_secret};
-pub use startup::Server;
+pub use startup::{Server, preflight};
 pub use telemetry::Logs;

@@ -143,6 +143,11 @@ async fn a_cluster_follows_its_disks_and_its_file() {
     let complained = async || world.log(2).contains("going on with the former").then_some(());
     wait_until("the complaint", TIMEOUT, complained).await.unwrap();
 
+    // Valid, but no node would start with it.
+    world.write("[alerts.webhook]\nurl_env = 'NO_SUCH_URL'", &[("eu", &[1, 2, 3])]);
+    let complained = async || world.log(2).contains("would not start").then_some(());
+    wait_until("the complaint", TIMEOUT, complained).await.unwrap_or_else(|_| panic!("{}", world.log(2)));
+
     // Two of three leave, which their stop alone would not survive.
     world.write("", &[("eu", &[2, 4])]);
     world.up(4);

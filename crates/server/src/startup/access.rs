@@ -43,7 +43,7 @@ impl Access {
     }
 }
 
-fn load_tls(config: &Config) -> Result<Option<Tls>, StartError> {
+pub(super) fn load_tls(config: &Config) -> Result<Option<Tls>, StartError> {
     let Some(tls) = &config.tls else { return Ok(None) };
     let loaded = Tls::load_with(tls.files(), tls.options())?;
     let seeds = config.node.join.iter().filter_map(|seed| Some(seed.rsplit_once(':')?.0));

@@ -7,6 +7,7 @@ mod healing;
 mod identity;
 mod listeners;
 mod parts;
+mod preflight;
 mod region;
 mod rejoin;
 mod reload;
@@ -32,6 +33,7 @@ use tls::Tls;
 use tokio::{sync::watch, task::JoinHandle, time::Instant};
 use tokio_util::sync::CancellationToken;
 
+pub use self::preflight::preflight;
 use self::{
     access::Access,
     identity::{identify, node_options},

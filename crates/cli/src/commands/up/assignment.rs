@@ -113,10 +113,11 @@ impl Assignment {
             let Some(former) = before.nodes.get(name) else { continue };
             ensure!(
                 former.node.http == config.node.http,
-                refusal("world.port or a region's number has changed")
+                "world.port or a region's number has changed. The port takes a stop of `up` on all machines, and \
+                 a number must never change"
             );
             if let (Some(former), Some(partner)) = (&former.partner, &config.partner) {
-                ensure!(former.name == partner.name, refusal("world.name has changed"));
+                ensure!(former.name == partner.name, "world.name has changed, which it must never do");
                 ensure!(former.location == partner.location, refusal("this host is in another region"));
             }
         }

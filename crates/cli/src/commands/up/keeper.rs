@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use anyhow::Context as _;
+use anyhow::{Context as _, anyhow};
 use server::{Config, config::World};
 use tokio::time::{Instant, sleep};
 
@@ -98,7 +98,9 @@ impl Keeper<'_> {
                 }
             }
             for (name, mut chore) in std::mem::take(&mut chores) {
-                match Box::pin(self.attempt(&name, &mut chore)).await {
+                // A newer file may correct this one.
+                let is_current = std::fs::read(&self.file).ok() == taken;
+                match if is_current { Box::pin(self.attempt(&name, &mut chore)).await } else { Ok(false) } {
                     Ok(true) => continue,
                     Ok(false) => {}
                     Err(error) => warn(&format!("{error:#}; trying again")),
@@ -121,6 +123,9 @@ impl Keeper<'_> {
         let next = Assignment::new(world, machine);
         next.check_follows(&self.assignment)?;
         let mut planned = next.prepare(&self.data_dir)?;
+        for (name, config) in &next.nodes {
+            server::preflight(config).map_err(|error| anyhow!("{name} would not start: {error}"))?;
+        }
         let mut running = self.retiring.clone();
         running.extend(self.assignment.nodes.clone());
         let (mut retiring, mut tasks) = (BTreeMap::new(), BTreeMap::new());
@@ -199,6 +204,7 @@ impl Keeper<'_> {
 
     /// Restarts a node, if the others can spare it.
     async fn restart_node(&self, name: &str, chore: &mut Chore) -> anyhow::Result<bool> {
+        let content = std::fs::read(&self.file).ok();
         sleep(Duration::from_millis(rand::random_range(0..JITTER_MS))).await;
         let (fellows, is_overdue) = (self.fellows(name)?, chore.since.elapsed() >= PATIENCE);
         let answers = fellows.ask().await;
@@ -212,6 +218,7 @@ impl Keeper<'_> {
         };
         chore.worked_at = Instant::now();
         if !spare::may_restart(own, &answers.others, fellows.clusters, is_overdue)
+            || self.has_silent_node().await?
             || !is_witness_ready(&self.assignment.world).await?
         {
             return Ok(false);
@@ -228,14 +235,14 @@ impl Keeper<'_> {
         let is_back = async {
             loop {
                 match fellows.ask_own().await {
-                    Probe::Member(now) if spare::works(&now) => {
-                        return;
-                    }
+                    Probe::Member(now) if spare::works(&now) => return true,
+                    // It may be waiting for this correction.
+                    Probe::Silent(_) if std::fs::read(&self.file).ok() != content => return false,
                     _ => sleep(INTERVAL / 5).await,
                 }
             }
         };
-        let is_back = tokio::time::timeout(PATIENCE, is_back).await.is_ok();
+        let is_back = tokio::time::timeout(PATIENCE, is_back).await.unwrap_or(false);
         if is_back
             && handed_over?
             && let Err(error) = fellows.take_back(own.feature_level).await
@@ -243,6 +250,16 @@ impl Keeper<'_> {
             warn(&format!("{name} cannot take its sessions back yet: {error:#}"));
         }
         Ok(true)
+    }
+
+    /// Whether a node of this machine is down. If the file is the cause, a restart would bring down the next one.
+    async fn has_silent_node(&self) -> anyhow::Result<bool> {
+        for name in self.assignment.nodes.keys() {
+            if matches!(self.fellows(name)?.ask_own().await, Probe::Silent(_)) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Returns whether a node whose whole cluster has left the file may stop: others have the sessions, or nobody is
