@@ -18,6 +18,7 @@ use tokio::time::Instant;
 
 use crate::{
     forward::{Outgoing, RETRY_TIMEOUT},
+    node::Node,
     regions::Region,
     state::Shared,
 };
@@ -41,12 +42,18 @@ pub(super) async fn fail_over(
 ) -> Result<Response, ApiError> {
     let region = of.topology.find(&name).ok_or_else(|| ApiError::not_found(format!("region {name:?}")))?;
     let (mut request, to): (Promote, _) = (parse(body)?, query?.0.to);
-    let node = if let Some(to) = &to {
+    if to.is_some() || request.force {
         refresh(&of, region).await;
+    }
+    let is_away = |owner: &usize| region.location(*owner).is_some_and(|location| location != name);
+    let node = if let Some(to) = &to {
+        check_location(&of, to).map_err(|unknown| conflict(unknown.detail))?;
         let node = region.standby(|location| location == Some(to)).or_else(|| region.owner_in(to));
-        node.ok_or_else(|| {
-            conflict(format!("no standby of region {name} with partner.location = {to:?} answers"))
-        })?
+        node.ok_or_else(|| conflict(format!("no standby of region {name} in {to} answers")))?
+    } else if let Some(owner) = region.acting().filter(|owner| request.force && is_away(owner)) {
+        // A standby was quicker than the operator. It checks the token, and reports that it has taken no shard.
+        request.force = false;
+        owner
     } else {
         let drained = region.drained();
         let node = region.standby(|location| !is_among(location, &drained));
@@ -74,6 +81,17 @@ pub(super) async fn fail_over(
         }
     }
     Ok(response)
+}
+
+/// Tells a mistyped location from one that does not answer.
+fn check_location(of: &Shared, location: &str) -> Result<(), ApiError> {
+    let regions = &of.topology.regions;
+    let is_there = |node: &Node| node.last_location() == Some(location);
+    if regions.iter().any(|region| region.name == location || region.nodes().iter().any(is_there)) {
+        return Ok(());
+    }
+    let names: Vec<&str> = regions.iter().map(|region| region.name.as_str()).collect();
+    Err(ApiError::not_found(format!("region {location:?}; expected one of {}", names.join(", "))))
 }
 
 /// Sends a promotion to a node, with the credentials of a client's request.
@@ -122,7 +140,8 @@ pub(super) async fn drain(
         |region: &Arc<Region>| region.nodes().iter().any(|node| node.last_location() == Some(&name));
     let successors: Vec<Option<usize>> = successors.into_iter().collect::<Result<_, _>>()?;
     if !of.topology.regions.iter().any(runs_there) {
-        return Err(ApiError::not_found(format!("a cluster with partner.location = {name:?}")));
+        check_location(&of, &name)?;
+        return Err(ApiError::not_found(format!("cluster with partner.location = {name:?}")));
     }
     let mut moved = Vec::new();
     for (region, successor) in of.topology.regions.iter().zip(successors) {

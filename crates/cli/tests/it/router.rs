@@ -198,7 +198,10 @@ async fn a_region_is_drained_and_gets_its_sessions_back() {
     let post = async |path: &str| router.post(&format!("/v1/regions/{path}"), None, &json!({})).await;
     assert_eq!(post("eu/drain").await.1, json!({"moved": [{"region": "eu", "to": "us"}]}));
     assert_eq!(post("eu/drain").await.1, json!({"moved": []}), "a repetition moves nothing back");
-    assert_eq!(post("mars/drain").await.0, StatusCode::NOT_FOUND);
+    let (code, late) = router.post("/v1/regions/eu/failover", None, &json!({"force": true})).await;
+    assert_eq!((code, &late["shards"]), (StatusCode::OK, &json!(0)), "force spares a successor that answers");
+    let (code, problem) = post("mars/drain").await;
+    assert!(code == 404 && problem["detail"].as_str().unwrap().contains("one of eu, us"), "{problem}");
 
     let refuses_drain = async |reason: &str| {
         let (code, problem) = post("us/drain").await;

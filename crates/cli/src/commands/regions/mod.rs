@@ -140,6 +140,11 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
                 remote.client()?.call(&FAIL_OVER).path(&name).query(&query).body(&request).send().await?;
             match remote.output {
                 Format::Json => print_json(&moved.json),
+                Format::Table | Format::Markdown if to.is_none() && moved.body.shards == 0 => {
+                    line(format!(
+                        "a standby has taken over the sessions of {name} already; nothing was moved"
+                    ));
+                }
                 Format::Table | Format::Markdown => {
                     line(format!("{} owns the sessions of {name} now", to.as_deref().unwrap_or("a standby")))
                 }
