@@ -5,7 +5,7 @@ use std::{ops::Range, time::Duration};
 use anyhow::{Context as _, ensure};
 use futures_util::{
     FutureExt as _,
-    future::{join, join_all, try_join, try_join_all},
+    future::{join, join_all, try_join_all, try_join3},
 };
 use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
 use rustix::process::Signal;
@@ -239,7 +239,11 @@ impl<'a> Story<'a> {
             let region = number % NAMES.len();
             self.load.start(region, &start.region(region)).await
         });
-        let going_on = try_join(try_join_all(first_uses), self.clients.until_going_on());
+        let reach = |router, region| clients::streams::check_reach(self.load, router, region);
+        // Any region may be owned at an end of the link.
+        let reached = (0..NAMES.len()).flat_map(|region| [reach(from, region), reach(to, region)]);
+        let going_on =
+            try_join3(try_join_all(first_uses), try_join_all(reached), self.clients.until_going_on());
         join(sleep(LINK_CUT), going_on).await.1?;
         ensure!(self.hosts.packets_cut() > packets, "the cut has affected no packet");
         self.hosts.heal();

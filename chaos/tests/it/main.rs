@@ -97,6 +97,11 @@ async fn three_regions_act_as_one_through_a_crash_and_a_power_failure() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn every_router_serves_every_region_while_a_link_is_broken() {
+    world_survives(4, None, vec![world::Fault::CutLink]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_world_is_upgraded_under_load_gets_over_a_lost_disk_and_passes_its_drill() {
     let Some(previous) = testkit::previous_binary() else { return };
     world_survives(5, Some(previous), vec![world::Fault::LoseDisk, world::Fault::Drill]).await;

@@ -27,6 +27,9 @@ pub const COPIED_REVISION: &str = "orchestra-copied-revision";
 pub const ELAPSED: &str = "orchestra-elapsed";
 /// In a request from a router: the proof that it is one. Without it, a node that has tokens ignores [`ELAPSED`].
 pub const ROUTER_KEY: &str = "orchestra-router-key";
+/// In a request from a router to another one: the base URL of the node for which it is meant. In the response: whether
+/// that node has answered.
+pub const DETOUR: &str = "orchestra-detour";
 /// The value of [`ELAPSED`] in a request that does not count for `api_latency`: another node counts the client's
 /// request, or it is the router's own.
 pub const UNCOUNTED: &str = "uncounted";

@@ -7,15 +7,15 @@ use axum::{
     http::{HeaderValue, Request, header},
     response::Response,
 };
-use ids::RegionId;
 use parking_lot::Mutex;
+use reqwest::Url;
 use tls::Authorities;
 use tonic::transport::{Channel, ClientTlsConfig, Endpoint};
 use tower::{Service as _, ServiceExt as _};
 
 use crate::{
     client::{CONNECT_TIMEOUT, Failure, cause},
-    regions::Region,
+    regions::Way,
 };
 
 const KEEPALIVE: Duration = Duration::from_secs(5);
@@ -29,8 +29,7 @@ type Pool = Vec<Arc<Channel>>;
 pub(super) struct Calls {
     tls: ClientTlsConfig,
     authorities: Option<Arc<Authorities>>,
-    /// By region, node and port.
-    pools: Mutex<BTreeMap<(RegionId, usize, u16), Pool>>,
+    pools: Mutex<BTreeMap<Url, Pool>>,
 }
 
 impl Calls {
@@ -43,9 +42,8 @@ impl Calls {
     }
 
     /// A connection of its own for a stream, whose slow reader would otherwise use up the window of other calls.
-    pub(super) fn dedicated(&self, region: &Region, node: usize) -> Result<Channel, String> {
-        let mut url = region.url(node).clone();
-        url.set_port(Some(region.grpc_port(node))).map_err(|()| format!("{url} has no port"))?;
+    pub(super) fn dedicated(&self, way: Way<'_>) -> Result<Channel, String> {
+        let url = url(way)?;
         let endpoint = Endpoint::from_shared(url.to_string()).map_err(|error| error.to_string())?;
         let endpoint = match (url.scheme(), self.authorities.clone()) {
             ("https", Some(authorities)) => endpoint.tls_config_with_verifier(self.tls.clone(), authorities),
@@ -57,14 +55,14 @@ impl Calls {
         Ok(endpoint.http2_keep_alive_interval(KEEPALIVE).keep_alive_timeout(KEEPALIVE).connect_lazy())
     }
 
-    fn shared(&self, region: &Region, node: usize) -> Result<Arc<Channel>, String> {
-        let key = (region.number, node, region.grpc_port(node));
+    fn shared(&self, way: Way<'_>) -> Result<Arc<Channel>, String> {
+        let key = url(way)?;
         let mut pools = self.pools.lock();
         let pool = pools.entry(key).or_default();
         if let Some(channel) = pool.iter().find(|channel| Arc::strong_count(channel) <= CALLS_MAX) {
             return Ok(Arc::clone(channel));
         }
-        let channel = Arc::new(self.dedicated(region, node)?);
+        let channel = Arc::new(self.dedicated(way)?);
         pool.push(Arc::clone(&channel));
         Ok(channel)
     }
@@ -72,20 +70,27 @@ impl Calls {
     /// Sends a call to a node, and returns as soon as that begins to answer.
     pub(super) async fn send(
         &self,
-        region: &Region,
-        node: usize,
+        way: Way<'_>,
         mut request: Request<Body>,
         is_stream: bool,
     ) -> Result<Response, Failure> {
         request.headers_mut().insert(header::TE, HeaderValue::from_static("trailers"));
-        let counted =
-            if is_stream { self.dedicated(region, node).map(Arc::new) } else { self.shared(region, node) };
+        let counted = if is_stream { self.dedicated(way).map(Arc::new) } else { self.shared(way) };
         let counted = counted.map_err(|cause| Failure { cause, is_unsent: true })?;
         let mut channel = Channel::clone(&counted);
         let channel = channel.ready().await.map_err(|error| failure(&error))?;
         let response = channel.call(request.map(tonic::body::Body::new)).await;
         response.map(|response| response.map(Body::new)).map_err(|error| failure(&error))
     }
+}
+
+/// A node has a port for gRPC; a router serves it with HTTP.
+fn url(way: Way<'_>) -> Result<Url, String> {
+    let mut url = way.url().clone();
+    if way.detour.is_none() {
+        url.set_port(Some(way.region.grpc_port(way.node))).map_err(|()| format!("{url} has no port"))?;
+    }
+    Ok(url)
 }
 
 fn failure(error: &(dyn std::error::Error + 'static)) -> Failure {
@@ -95,9 +100,10 @@ fn failure(error: &(dyn std::error::Error + 'static)) -> Failure {
 
 #[cfg(test)]
 mod tests {
-    use reqwest::Url;
+    use ids::RegionId;
 
     use super::*;
+    use crate::regions::Region;
 
     #[tokio::test]
     async fn the_handshake_with_a_frozen_node_times_out() {
@@ -105,7 +111,7 @@ mod tests {
         let region = Region::new("eu", RegionId(1), vec![Url::parse("https://127.0.0.1/").unwrap()]);
         region.set_grpc_port(0, frozen.local_addr().unwrap().port());
         let calls = Calls::new(None);
-        let call = calls.send(&region, 0, Request::default(), false);
+        let call = calls.send(region.way(0), Request::default(), false);
         let error = tokio::time::timeout(Duration::from_secs(20), call)
             .await
             .expect("a timeout of its own")

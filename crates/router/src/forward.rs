@@ -15,12 +15,10 @@ use axum::{
 };
 use bytes::Bytes;
 use prometheus_client::metrics::counter::Counter;
-use reqwest::Client;
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    calls::Calls,
-    client::{Failure, cause},
+    client::{Clients, Failure},
     latency::Timing,
     plan::{KEY_HEADER, Plan, Source, Transport},
     regions::Region,
@@ -34,7 +32,7 @@ pub(super) const ELECTION_TIMEOUT: Duration = Duration::from_secs(3);
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// Headers that concern a single connection (RFC 9110, 7.6.1).
-const OF_CONNECTION: [HeaderName; 7] = [
+pub(super) const OF_CONNECTION: [HeaderName; 7] = [
     header::CONNECTION,
     HeaderName::from_static("keep-alive"),
     HeaderName::from_static("proxy-connection"),
@@ -57,14 +55,6 @@ const OF_ROUTER: [HeaderName; 11] = [
     HeaderName::from_static(headers::REVISION),
     HeaderName::from_static(headers::COPIED_REVISION),
 ];
-
-/// Connections to the nodes.
-pub(super) struct Clients {
-    pub(super) http: Client,
-    pub(super) grpc: Calls,
-    /// See [`crate::Options::key`].
-    pub(super) key: Option<HeaderValue>,
-}
 
 /// A request that can be sent to several nodes.
 #[derive(Debug, Clone)]
@@ -187,14 +177,9 @@ impl Outgoing {
             let invalid = |_| Failure { cause: format!("invalid path {:?}", self.target), is_unsent: true };
             *request.uri_mut() = self.target.parse().map_err(invalid)?;
             let is_stream = self.plan.transport == Transport::DedicatedChannel;
-            return clients.grpc.send(region, node, request, is_stream).await;
+            return clients.call(region.way(node), request, is_stream).await;
         }
-        let request =
-            clients.http.request(method, region.join(node, &self.target)).headers(headers).body(body);
-        match request.send().await {
-            Ok(response) => Ok(from_node(response)),
-            Err(error) => Err(Failure { cause: cause(&error), is_unsent: error.is_connect() }),
-        }
+        clients.request(region.way(node), method, &self.target, headers, body.into()).await
     }
 
     /// Answers a stale read from a standby that is nearer than the owner. Only the owner can say that a session does
@@ -306,10 +291,9 @@ pub(super) async fn stream(
     let (mut parts, body) = request.into_parts();
     remove_own(&mut parts.headers);
     let target = parts.uri.path_and_query().map_or("/", |target| target.as_str());
-    let request = clients.http.request(parts.method, region.join(node, target)).headers(parts.headers);
-    let response = request.body(reqwest::Body::wrap_stream(body.into_data_stream())).send().await;
-    let response = response.map_err(|error| ApiError::new(error::UNAVAILABLE, cause(&error)))?;
-    Ok(named(from_node(response), region))
+    let body = reqwest::Body::wrap_stream(body.into_data_stream());
+    let sent = clients.request(region.way(node), parts.method, target, parts.headers, body).await;
+    Ok(named(sent.map_err(|failure| ApiError::new(error::UNAVAILABLE, failure.cause))?, region))
 }
 
 pub(super) fn has_code(response: &Response, code: &error::Code) -> bool {
@@ -340,10 +324,6 @@ fn unknown(cause: &str) -> ApiError {
 
 fn remove_own(headers: &mut HeaderMap) {
     OF_CONNECTION.iter().chain(&OF_ROUTER).for_each(|name| drop(headers.remove(name)));
-}
-
-fn from_node(response: reqwest::Response) -> Response {
-    axum::http::Response::<reqwest::Body>::from(response).map(Body::new)
 }
 
 /// The response for the client, which names the region.

@@ -6,7 +6,8 @@
 //!
 //! A request passes through `routes`, `plan`, `dispatch`, `state` and `forward`, in this order. `dispatch` leaves each
 //! kind of placement to a module: `starts`, `names`, `changes`, `list` and `sla`. They choose among the regions of
-//! `topology`. `relay` is a worker to the owner of each region that a real worker serves.
+//! `topology`. `relay` is a worker to the owner of each region that a real worker serves. `checks` finds the
+//! way to each node, which is a `detour` through another router while a link is broken.
 //!
 //! - **Invariant:** the row in [`api::Operation`] decides where a request goes, whether it is repeated and how it is
 //!   measured. A request without a row is refused, so a new operation needs a new router.
@@ -19,8 +20,10 @@ mod callers;
 mod calls;
 mod certificates;
 mod changes;
+mod checks;
 mod client;
 mod cutoff;
+mod detour;
 mod dispatch;
 #[cfg(test)]
 mod fixture;

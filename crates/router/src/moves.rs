@@ -17,6 +17,7 @@ use futures_util::future::join_all;
 use tokio::time::Instant;
 
 use crate::{
+    checks,
     forward::{Outgoing, RETRY_TIMEOUT},
     node::Node,
     regions::Region,
@@ -29,7 +30,7 @@ fn conflict(detail: String) -> ApiError {
 
 /// Asks all nodes of a region for their state. What the router knows may be from before the last move.
 async fn refresh(of: &Shared, region: &Region) {
-    join_all((0..region.len()).map(|node| region.refresh(node, &of.clients.http))).await;
+    join_all((0..region.len()).map(|node| checks::refresh(&of.clients, region.way(node)))).await;
 }
 
 /// Makes a standby the owner of a region's sessions. Idempotent if it names a location.

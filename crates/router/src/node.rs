@@ -24,6 +24,12 @@ pub(crate) struct Node {
     pub(crate) silent_since: Option<Instant>,
     /// Whether it runs, and belongs to no cluster yet. It then counts as silent.
     pub(crate) is_new: bool,
+    /// How often it has fallen silent, for a waiter that looks only once it answers again.
+    pub(crate) outages: u64,
+    /// The number of the router through which it answers, if it does not answer directly.
+    pub(crate) detour: Option<usize>,
+    /// How many detours to it have ended.
+    pub(crate) ended_detours: u64,
     pub(crate) round_trip: Duration,
     pub(crate) grpc_port: u16,
     /// Why it is not asked for anything.
@@ -44,6 +50,9 @@ impl Node {
             position: activity.position,
             silent_since: None,
             is_new: false,
+            outages: 0,
+            detour: None,
+            ended_detours: 0,
             round_trip,
             grpc_port: activity.grpc_port,
             problem: has_problem.then(|| activity.errors.join("; ")),
@@ -57,6 +66,16 @@ impl Node {
 
     pub(crate) fn is_silent(&self) -> bool {
         self.silent_since.is_some()
+    }
+
+    /// A test of later states: whether a request that is sent now would have lost its way by then.
+    pub(crate) fn cuts_off(&self) -> impl Fn(&Self) -> bool + use<> {
+        let (outages, ended_detours) = (self.outages, self.detour.map(|_| self.ended_detours));
+        move |later| {
+            later.is_silent()
+                || later.outages > outages
+                || ended_detours.is_some_and(|ended| later.ended_detours > ended)
+        }
     }
 
     /// Its last answer, unless it has fallen silent since.
@@ -74,6 +93,8 @@ impl Node {
         // The predecessor of an owner stays replaced while that restarts.
         self.epoch = self.epoch.or_else(|| before.epoch.filter(|_| !self.is_standby));
         self.silent_since = self.silent_since.map(|now| before.silent_since.unwrap_or(now));
+        self.outages = before.outages + u64::from(self.is_silent() && !before.is_silent());
+        self.ended_detours = before.ended_detours;
         if self.activity.is_none() {
             self.activity.clone_from(&before.activity);
         }

@@ -55,6 +55,8 @@ pub struct RegionOptions {
     pub number: RegionId,
     /// Base URLs of the nodes of its owner and its standbys, each with a slash at the end.
     pub urls: Vec<Url>,
+    /// Base URLs of other routers, through which this one may reach those nodes, each with a slash at the end.
+    pub routers: Vec<Url>,
     /// Whether it is about to be removed, and so is never the nearest region.
     pub closed: bool,
 }

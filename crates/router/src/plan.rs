@@ -75,6 +75,12 @@ pub(crate) enum Transport {
     DedicatedChannel,
 }
 
+/// Whether the gRPC call of an operation has a stream of responses.
+pub(crate) fn answers_with_stream(operation: Operation) -> bool {
+    use Operation::{ListSessionEvents, ReadValue, StreamSession, Work};
+    matches!(operation, ListSessionEvents | StreamSession | ReadValue | Work)
+}
+
 /// The clusters that may answer a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Source {
@@ -162,9 +168,7 @@ impl Plan {
                     [lock_key, idempotency_key].map(|key| (!key.is_empty()).then(|| Bytes::from(key)));
                 plan.subject = Subject::Start(StartKeys { lock, idempotency });
             }
-            Operation::ListSessionEvents | Operation::StreamSession | Operation::ReadValue => {
-                plan.transport = Transport::DedicatedChannel
-            }
+            _ if answers_with_stream(operation) => plan.transport = Transport::DedicatedChannel,
             Operation::GetSession if GetSessionRequest::decode(message).is_ok_and(|call| call.stale) => {
                 plan.source = Source::OwnerOrStandby;
             }

@@ -1,30 +1,17 @@
 //! What a router knows about the regions: which nodes take requests, and how near they are.
 
 use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering},
-    },
+    sync::atomic::{AtomicUsize, Ordering},
     time::Duration,
 };
 
-use api::health::{ACTIVE, Activity};
 use ids::RegionId;
 use machine::Feature;
 use parking_lot::Mutex;
-use reqwest::{Client, Url};
+use reqwest::Url;
 use tokio::{sync::watch, time::Instant};
 
-use crate::{
-    client::cause,
-    node::{Age, Node, acting, age, drained, latest_epoch},
-};
-
-/// How often each node is asked whether it takes requests.
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// How often a node is asked while no node of its region takes requests.
-const SEARCH_INTERVAL: Duration = Duration::from_millis(100);
-const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
+use crate::node::{Age, Node, acting, age, drained, latest_epoch};
 
 /// A region, and the nodes that hold its sessions.
 #[derive(Debug)]
@@ -32,6 +19,8 @@ pub(super) struct Region {
     pub(super) name: String,
     pub(super) number: RegionId,
     urls: Vec<Url>,
+    /// Other routers, through which this one may reach its nodes.
+    pub(super) routers: Vec<Url>,
     nodes: watch::Sender<Vec<Node>>,
     /// How many requests of this router each node has not answered yet.
     unanswered: Vec<AtomicUsize>,
@@ -45,6 +34,22 @@ pub(super) struct Region {
     pub(super) needs_tokens: bool,
     /// Whether its nodes are those of the witness, which may have any number.
     pub(super) is_witness: bool,
+}
+
+/// The way to a node.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Way<'a> {
+    pub(super) region: &'a Region,
+    pub(super) node: usize,
+    /// The number of the router that passes requests on, if any.
+    pub(super) detour: Option<usize>,
+}
+
+impl Way<'_> {
+    /// The base URL to connect to.
+    pub(super) fn url(&self) -> &Url {
+        self.detour.map_or_else(|| self.region.url(self.node), |router| &self.region.routers[router])
+    }
 }
 
 /// Counts a request as load of its node until it is dropped.
@@ -64,6 +69,7 @@ impl Region {
             nodes: watch::Sender::new(vec![Node::default(); urls.len()]),
             unanswered: urls.iter().map(|_| AtomicUsize::new(0)).collect(),
             urls,
+            routers: Vec::new(),
             next: AtomicUsize::new(0),
             down_since: Mutex::new(Some(Instant::now())),
             is_closed: false,
@@ -115,12 +121,16 @@ impl Region {
     }
 
     /// The node with the fewest unanswered requests; equal ones take turns. A node that has `refused` the request comes
-    /// last, because quick refusals make it look idle.
+    /// last, because quick refusals make it look idle; before it come those that take a detour.
     fn least_loaded(&self, refused: Option<usize>) -> Option<usize> {
-        let mut acting: Vec<usize> = acting(&self.nodes.borrow()).collect();
+        let nodes = self.nodes.borrow();
+        let mut acting: Vec<usize> = acting(&nodes).collect();
         let turn = self.next.fetch_add(1, Ordering::Relaxed) % acting.len().max(1);
         acting.rotate_left(turn);
-        let load = |node: &usize| (Some(*node) == refused, self.unanswered[*node].load(Ordering::Relaxed));
+        let load = |node: &usize| {
+            let unanswered = self.unanswered[*node].load(Ordering::Relaxed);
+            (Some(*node) == refused, nodes[*node].detour.is_some(), unanswered)
+        };
         acting.into_iter().min_by_key(load)
     }
 
@@ -206,15 +216,18 @@ impl Region {
     /// Waits until a node does not answer any more.
     pub(super) async fn silent(&self, node: usize) {
         let mut nodes = self.nodes.subscribe();
+        let is_cut_off = nodes.borrow()[node].cuts_off();
         // The sender exists as long as the region.
-        let _ = nodes.wait_for(|nodes| nodes[node].is_silent()).await;
+        let _ = nodes.wait_for(|nodes| is_cut_off(&nodes[node])).await;
     }
 
     /// Completes when a node of the owner does not answer any more, or another cluster has become the owner.
     pub(super) fn lost(&self, node: usize) -> impl Future<Output = ()> + Send + use<> {
         let mut nodes = self.nodes.subscribe();
+        let is_cut_off = nodes.borrow()[node].cuts_off();
         let is_lost = move |nodes: &Vec<Node>| {
-            nodes[node].is_silent() || nodes[node].is_standby || nodes[node].epoch < latest_epoch(nodes)
+            let node = &nodes[node];
+            is_cut_off(node) || node.is_standby || node.epoch < latest_epoch(nodes)
         };
         async move {
             let _ = nodes.wait_for(is_lost).await;
@@ -225,9 +238,13 @@ impl Region {
         &self.urls[node]
     }
 
-    /// The URL of a path at a node.
-    pub(super) fn join(&self, node: usize, target: &str) -> String {
-        format!("{}{}", self.urls[node], target.strip_prefix('/').unwrap_or(target))
+    /// The way by which a node has last answered.
+    pub(super) fn way(&self, node: usize) -> Way<'_> {
+        Way { region: self, node, detour: self.nodes.borrow()[node].detour }
+    }
+
+    pub(super) fn subscribe(&self) -> watch::Receiver<Vec<Node>> {
+        self.nodes.subscribe()
     }
 
     pub(super) fn grpc_port(&self, node: usize) -> u16 {
@@ -263,6 +280,11 @@ impl Region {
         });
     }
 
+    /// Cuts off the requests that still take a detour to a node.
+    pub(super) fn end_detour(&self, node: usize) {
+        self.nodes.send_modify(|nodes| nodes[node].ended_detours += 1);
+    }
+
     fn record_outage(&self, nodes: &[Node]) {
         let mut down_since = self.down_since.lock();
         if acting(nodes).next().is_none() {
@@ -272,79 +294,42 @@ impl Region {
         }
     }
 
-    /// Notifies those who wait only if another node answers, or takes requests, than before.
-    pub(super) fn update(&self, number: usize, mut node: Node) {
+    #[cfg(test)]
+    pub(super) fn update(&self, number: usize, node: Node) {
+        self.update_if(number, node, |_| true);
+    }
+
+    /// Replaces the state of a node if that `is_outdated`. Notifies those who wait only if another node answers, or
+    /// takes requests, than before.
+    pub(super) fn update_if(&self, number: usize, mut node: Node, is_outdated: impl FnOnce(&Node) -> bool) {
         self.nodes.send_if_modified(|nodes| {
+            if !is_outdated(&nodes[number]) {
+                return false;
+            }
             node.inherit(&nodes[number]);
             let before = std::mem::replace(&mut nodes[number], node);
             self.record_outage(nodes);
             let node = &nodes[number];
-            if before.problem != node.problem {
+            if before.problem != node.problem || before.detour != node.detour {
                 let (region, url) = (&self.name, &self.urls[number]);
+                let through = node.detour.map(|router| self.routers[router].as_str());
                 match &node.problem {
                     Some(problem) => tracing::warn!(%region, %url, %problem, "the node takes no requests"),
-                    None => tracing::info!(%region, %url, acts = node.acts, "the node answers"),
+                    None => tracing::info!(%region, %url, acts = node.acts, through, "the node answers"),
                 }
             }
             let role = |node: &Node| (node.acts, node.is_silent(), node.is_standby, node.epoch);
             role(&before) != role(node)
         });
     }
-
-    /// Asks a node for its state now.
-    pub(super) async fn refresh(&self, number: usize, http: &Client) {
-        self.update(number, self.check(number, http).await.unwrap_or_else(Node::silent));
-    }
-
-    /// Keeps the state of a node up to date.
-    pub(super) async fn watch(self: Arc<Self>, number: usize, http: Client) {
-        let mut nodes = self.nodes.subscribe();
-        loop {
-            self.refresh(number, &http).await;
-            nodes.mark_unchanged();
-            // No request waits for the witness.
-            if self.is_witness {
-                tokio::time::sleep(CHECK_INTERVAL).await;
-                continue;
-            }
-            tokio::time::sleep(SEARCH_INTERVAL).await;
-            if self.acts() {
-                // If another node fails, this one may be taking over.
-                let _ = tokio::time::timeout(CHECK_INTERVAL, nodes.changed()).await;
-            }
-        }
-    }
-
-    async fn check(&self, number: usize, http: &Client) -> Result<Node, String> {
-        let url = self.join(number, ACTIVE.route().path);
-        let began = Instant::now();
-        let response = http.get(url).timeout(CHECK_TIMEOUT).send().await.map_err(|error| cause(&error))?;
-        let (round_trip, acts) = (began.elapsed(), response.status().is_success());
-        let body = response.bytes().await.map_err(|error| cause(&error))?;
-        let health: Activity = match serde_json::from_slice(&body) {
-            Ok(health) => health,
-            Err(error) => {
-                let problem: api::Problem = serde_json::from_slice(&body).unwrap_or_default();
-                return match problem.code == api::error::UNAVAILABLE.name {
-                    true => Ok(Node { is_new: true, ..Node::silent(problem.detail) }),
-                    false => Err(format!("unexpected response: {error}")),
-                };
-            }
-        };
-        if health.region != self.number.0 && !self.is_witness {
-            return Err(format!("it holds region {}, not {}", health.region, self.number.0));
-        }
-        if health.anonymous && self.needs_tokens {
-            return Err("it has no tokens, and the router listens beyond loopback: configure [[tokens]] on the nodes, \
-                        or allow_anonymous = true on the router"
-                .to_owned());
-        }
-        Ok(Node::answering(health, acts, round_trip))
-    }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
+    use futures_util::FutureExt as _;
+
     use super::*;
 
     fn region() -> Arc<Region> {
@@ -391,6 +376,26 @@ mod tests {
         assert_ne!(region.acting(), region.acting(), "idle nodes take turns");
         region.avoid(0);
         assert_eq!(region.least_loaded(Some(1)), Some(1), "there is no other");
+    }
+
+    #[tokio::test]
+    async fn a_detour_comes_last_and_ends_requests_on_the_broken_way() {
+        let mut region = Arc::into_inner(region()).unwrap();
+        region.routers.push(Url::parse("http://router/").unwrap());
+        (0..2).for_each(|node| region.update(node, Node { acts: true, ..Node::default() }));
+        let lost = region.lost(0);
+        region.update(0, Node::silent(String::new()));
+        region.update(0, Node { acts: true, detour: Some(0), ..Node::default() });
+        assert!(lost.now_or_never().is_some());
+        let mut on_detour = Box::pin(region.lost(0));
+        region.update(0, Node { acts: true, ..Node::default() });
+        let direct = region.lost(0);
+        assert!((&mut on_detour).now_or_never().is_none(), "a repaired link interrupts nothing");
+        region.end_detour(0);
+        assert_eq!((on_detour.now_or_never(), direct.now_or_never()), (Some(()), None));
+        region.update(0, Node { acts: true, detour: Some(0), ..Node::default() });
+        let _busy = region.count_request(1);
+        assert_eq!([region.acting(), region.acting()], [Some(1), Some(1)]);
     }
 
     #[test]

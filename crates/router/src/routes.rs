@@ -30,7 +30,7 @@ use tonic::Status;
 use tower::{ServiceExt as _, util::MapRequestLayer};
 
 use crate::{
-    certificates, changes, dispatch,
+    certificates, changes, detour, dispatch,
     forward::{self, Outgoing, RETRY_TIMEOUT},
     grpc::{self, is_call},
     moves,
@@ -65,6 +65,8 @@ pub(crate) fn routes(shared: Arc<Shared>, edge: Edge, secret: Option<HeaderValue
             certificates::vouch(edge.name_client(request), secret.as_ref())
         }))
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
+        // First of all, because the router that has sent such a request has checked it, and named its client.
+        .layer(middleware::from_fn_with_state(Arc::clone(&shared), detour::intercept))
         .with_state(shared)
 }
 

@@ -18,8 +18,8 @@ use tls::Authorities;
 use tokio::{sync::watch, task::JoinHandle};
 
 use crate::{
-    callers::Callers, calls::Calls, client::http_client, forward::Clients, latency::Latency,
-    metrics::Metrics, options::Options, regions::Region, routes::routes, state::Shared, topology::Topology,
+    callers::Callers, checks, client::Clients, latency::Latency, metrics::Metrics, options::Options,
+    regions::Region, routes::routes, state::Shared, topology::Topology,
 };
 
 /// Number of schedules and namespaces whose region is remembered.
@@ -86,16 +86,16 @@ impl RegionRouter {
         });
         let authorities = options.ca.as_deref().map(Authorities::load).transpose();
         let authorities = authorities.map_err(|error| StartError::Authority(error.to_string()))?;
-        let http = http_client(authorities.clone()).map_err(StartError::Authority)?;
+        let clients = Arc::new(Clients::new(authorities, options.key).map_err(StartError::Authority)?);
         let tls = options.tls.map(|(files, options)| tls::Tls::load_with(files, options)).transpose()?;
 
         let regions = topology.regions.iter().chain(&witness);
         let nodes: Vec<_> =
             regions.flat_map(|region| (0..region.len()).map(move |node| (region, node))).collect();
         // The first request must not be placed before the ages of the regions are known.
-        join_all(nodes.iter().map(|(region, node)| region.refresh(*node, &http))).await;
+        join_all(nodes.iter().map(|(region, node)| checks::refresh(&clients, region.way(*node)))).await;
         let watch = |(region, node): (&Arc<Region>, usize)| {
-            tokio::spawn(Arc::clone(region).watch(node, http.clone()))
+            tokio::spawn(checks::watch(Arc::clone(&clients), Arc::clone(region), node))
         };
         let mut watching: Vec<_> = nodes.into_iter().map(watch).collect();
         let latency = Arc::new(Latency::new(options.clock));
@@ -106,7 +106,7 @@ impl RegionRouter {
             topology,
             witness,
             world: options.world,
-            clients: Clients { http, grpc: Calls::new(authorities), key: options.key },
+            clients,
             callers: Callers::new(),
             names: quick_cache::sync::Cache::new(NAMES_MAX),
             metrics: Metrics::new(),
@@ -146,6 +146,7 @@ fn topology(options: &Options) -> Result<Topology, StartError> {
     for configured in &options.regions {
         let mut region = Region::new(&configured.name, configured.number, configured.urls.clone());
         (region.is_closed, region.needs_tokens) = (configured.closed, needs_tokens);
+        region.routers.clone_from(&configured.routers);
         regions.push(Arc::new(region));
     }
     let find = |name: &String| {

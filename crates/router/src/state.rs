@@ -19,8 +19,9 @@ use tokio::{sync::watch, time::Instant};
 
 use crate::{
     callers::{Caller, Callers},
+    client::Clients,
     cutoff,
-    forward::{Clients, ELECTION_TIMEOUT, Outgoing, RETRY_TIMEOUT, is_success, is_unavailable},
+    forward::{ELECTION_TIMEOUT, Outgoing, RETRY_TIMEOUT, is_success, is_unavailable},
     latency::Latency,
     metrics::Metrics,
     plan::Transport,
@@ -40,7 +41,7 @@ pub(crate) struct Shared {
     pub(crate) witness: Option<Arc<Region>>,
     /// Hash of the file from which the router's settings were derived.
     pub(crate) world: Option<String>,
-    pub(crate) clients: Clients,
+    pub(crate) clients: Arc<Clients>,
     pub(crate) callers: Callers,
     /// The region of a caller's name that nodes do not place, by its path, and until when that may be assumed.
     pub(crate) names: Cache<(u128, String), (RegionId, Instant)>,
@@ -83,21 +84,34 @@ impl Shared {
         self.metrics.answered(&region.name, status, began.elapsed());
         let (mut response, node) = sent?;
         caller.learn(&mut response);
-        let is_stream = match request.plan().transport {
+        let Some(node) = node else { return Ok(response) };
+        Ok(self.guard(response, request.plan().transport, (region, node)))
+    }
+
+    /// Ends a streamed response when its node is lost, or the router stops.
+    pub(crate) fn guard(
+        &self,
+        response: Response,
+        transport: Transport,
+        (region, node): (&Region, usize),
+    ) -> Response {
+        let is_stream = match transport {
             Transport::Http => {
                 response.status() == 200 && !response.headers().contains_key(header::CONTENT_LENGTH)
             }
             Transport::SharedChannel => false,
             Transport::DedicatedChannel => is_success(&response),
         };
-        let Some(node) = node.filter(|_| is_stream) else { return Ok(response) };
+        if !is_stream {
+            return response;
+        }
         let (lost, mut stopping) = (region.lost(node), self.stopping.clone());
-        Ok(cutoff::when(response, async move {
+        cutoff::when(response, async move {
             tokio::select! {
                 () = lost => {}
                 _ = stopping.wait_for(|stopping| *stopping) => {}
             }
-        }))
+        })
     }
 
     /// Sends a request on for as long as a node answers that one of its names lives in another region.

@@ -201,6 +201,10 @@ fn region_problems(status: &RegionStatus, nodes: &[Node]) -> Vec<String> {
         let location = cluster.iter().find_map(|node| node.last_location());
         let copy =
             format!("the copy of {name}{}", location.map(|at| format!(" in {at}")).unwrap_or_default());
+        if cluster.iter().any(|node| node.detour.is_some()) {
+            problems
+                .push(format!("this router reaches {copy} only through another router: check the network"));
+        }
         let votes = Votes::count(&cluster);
         // One that does not work at all is reported above.
         problems.extend(votes.lack_of_spare(&copy).filter(|_| !votes.working.is_empty()));

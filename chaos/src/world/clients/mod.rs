@@ -10,7 +10,7 @@ mod locks;
 mod memory;
 mod schedule;
 mod starts;
-mod streams;
+pub(super) mod streams;
 mod tokens;
 mod workers;
 

@@ -7,7 +7,14 @@ use sdk::api::{StreamEventsRequest, session_service_client::SessionServiceClient
 use serde_json::{Value, json};
 use testkit::ServerEvents;
 
-use crate::world::{call::Call, load::Load, wait::until};
+use crate::{
+    launcher::NAMES,
+    world::{
+        call::{Call, text},
+        load::Load,
+        wait::until,
+    },
+};
 
 pub(super) const KIND: &str = "sessions followed";
 
@@ -43,6 +50,23 @@ pub(super) async fn follow_sessions(load: &Load, region: usize) -> anyhow::Resul
         load.record(KIND);
     }
     Ok(())
+}
+
+/// Starts, follows and lists a session of a region, and asks no other router than this one.
+pub(in crate::world) async fn check_reach(load: &Load, router: usize, region: usize) -> anyhow::Result<()> {
+    let key = format!("reached-{}", rand::random::<u64>());
+    let start = Call::start_near(region, &key, json!({"workflow": "slow"}));
+    until(&format!("the router of {} to serve {}", NAMES[router], NAMES[region]), async || {
+        let id = text(&load.attempt(router, &start).await?.ok()?, "/id")?;
+        let (host, mut sse, mut grpc) = (load.choose(router), Stream::default(), Stream::default());
+        try_join(sse.read_sse(load, host, &id), grpc.read_grpc(load, host, &id)).await?;
+        let has_ended = sse.events.last().is_some_and(|(kind, _)| kind == "session_completed");
+        anyhow::ensure!(has_ended && sse.events == grpc.events, "{:?} and {:?}", sse.events, grpc.events);
+        let list = load.attempt(router, &Call::get("/v1/sessions?limit=1")).await?.ok()?;
+        anyhow::ensure!(list["missing_regions"].is_null(), "a list lacks {}", list["missing_regions"]);
+        Ok(())
+    })
+    .await
 }
 
 /// Follows a session to its end, and compares what the stream has shown with its history.

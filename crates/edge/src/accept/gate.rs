@@ -5,7 +5,7 @@ use std::{
     net::{IpAddr, Ipv6Addr},
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        atomic::{AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -63,8 +63,8 @@ pub struct Gate {
 pub(crate) struct ConnectionPermit {
     pub(super) gate: Arc<Gate>,
     address: IpAddr,
-    /// Changes only under the lock of the counts.
-    is_aside: AtomicBool,
+    /// Whether it is counted as set aside; `None` if it is exempt. Changes only under the lock of the counts.
+    is_aside: Mutex<Option<bool>>,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -108,7 +108,7 @@ impl Gate {
         let is_over = *count >= self.limits.connections_per_address && !is_exempt;
         if let (Ok(permit), false) = (permit, is_over) {
             *count += 1;
-            let is_aside = AtomicBool::new(false);
+            let is_aside = Mutex::new(Some(false));
             return Some(ConnectionPermit { gate: Arc::clone(self), address, is_aside, _permit: permit });
         }
         if *count == 0 {
@@ -133,16 +133,26 @@ impl ConnectionPermit {
     pub(super) fn set_aside(&self) {
         let (mut per_address, aside) = (self.gate.per_address.lock(), (self.address, true));
         let count = per_address.get(&aside).copied().unwrap_or(0);
-        if count < self.gate.limits.connections_per_address && !self.is_aside.swap(true, Ordering::Relaxed) {
+        let mut is_aside = self.is_aside.lock();
+        if count < self.gate.limits.connections_per_address && *is_aside == Some(false) {
+            *is_aside = Some(true);
             per_address.insert(aside, count + 1);
             count_down(&mut per_address, (self.address, false));
+        }
+    }
+
+    /// Counts the connection no longer for its address.
+    pub(super) fn exempt(&self) {
+        let mut per_address = self.gate.per_address.lock();
+        if let Some(is_aside) = self.is_aside.lock().take() {
+            count_down(&mut per_address, (self.address, is_aside));
         }
     }
 }
 
 impl Drop for ConnectionPermit {
     fn drop(&mut self) {
-        count_down(&mut self.gate.per_address.lock(), (self.address, *self.is_aside.get_mut()));
+        self.exempt();
     }
 }
 
@@ -169,6 +179,17 @@ fn address_key(address: IpAddr) -> IpAddr {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_exempt_connection_frees_its_place_once() {
+        let gate = Gate::new("http", ConnectionLimits { connections_per_address: 1, ..TEST_LIMITS });
+        let router = IpAddr::from([192, 0, 2, 1]);
+        let exempt = gate.admit(router).unwrap();
+        exempt.exempt();
+        let _second = gate.admit(router).unwrap();
+        drop(exempt);
+        assert!(gate.admit(router).is_none());
+    }
 
     #[test]
     fn connections_are_limited_per_address_except_on_loopback() {

@@ -75,6 +75,13 @@ pub fn client_certificate(request: &Extensions) -> Option<&ClientCertificate> {
     request.get::<Remote>()?.certificate.as_deref()
 }
 
+/// Counts the connection of a request no longer for its address, once a router has proven to have sent it on a detour.
+pub fn exempt_from_address_limit(request: &Extensions) {
+    if let Some(permit) = request.get::<Arc<ConnectionPermit>>() {
+        permit.exempt();
+    }
+}
+
 /// A connection that knows its endpoints.
 pub trait Socket {
     /// The local address.
@@ -159,7 +166,10 @@ async fn serve_connection<Io>(
     let body_timeout = Duration::from_secs(limits.body_seconds);
     let service = {
         let (activity, permit, stopping) = (Arc::clone(&activity), Arc::clone(&permit), stopping.clone());
-        service_fn(move |request: Request<Incoming>| {
+        service_fn(move |mut request: Request<Incoming>| {
+            if request.headers().contains_key(api::headers::DETOUR) {
+                request.extensions_mut().insert(Arc::clone(&permit));
+            }
             let (router, in_flight) = (router.clone(), activity.begin());
             let is_last = is_proxy && request.version() == Version::HTTP_11 && *stopping.borrow();
             let stream_permit = is_stream_of_tokens(&request).then(|| Arc::clone(&permit));

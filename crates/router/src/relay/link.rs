@@ -45,14 +45,17 @@ impl Link {
         events: mpsc::Sender<Event>,
     ) -> Self {
         let (id, (sender, outgoing)) = (rand::random(), mpsc::channel(queue_len));
-        let channel = router.clients.grpc.dedicated(region, node);
+        let way = region.way(node);
+        let channel = router.clients.grpc.dedicated(way);
         // What a node takes whole is not split.
         let split = |message: FromWorker| {
             stream::iter(offload(message.encoded_len(), || pieces::split(message, WHOLE_BYTES_MAX)))
         };
         let mut request = Request::new(ReceiverStream::new(outgoing).flat_map(split));
         let headers = caller.authorization.iter().map(|value| (header::AUTHORIZATION, value.clone()));
-        *request.metadata_mut() = MetadataMap::from_headers(headers.collect());
+        let mut headers = headers.collect();
+        crate::detour::address(&mut headers, way, router.clients.key.as_ref());
+        *request.metadata_mut() = MetadataMap::from_headers(headers);
         let region = Arc::clone(region);
         let task = tokio::spawn(async move {
             let event = |message| Event { region: region.number, link: id, message };

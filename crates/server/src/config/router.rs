@@ -23,7 +23,7 @@ pub struct Router {
     pub listen: SocketAddr,
     /// Name of the region that the router is in. Requests that concern no other region go there.
     pub region: String,
-    /// All regions, by name. The same for all routers.
+    /// All regions, by name. The same for all routers, except for `routers`.
     pub regions: BTreeMap<String, Region>,
     /// Name of the region that holds schedules, and also memory and locks unless the nodes have `[mesh]`. The same for
     /// all routers; set it while no lock key is held. Without it, lock keys select among `keys`, and the one of them
@@ -73,6 +73,10 @@ pub struct Region {
     /// HTTP URLs of all nodes that hold the sessions of the region: those of the cluster that owns them, and of its
     /// standbys.
     pub urls: Vec<String>,
+    /// URLs of routers in other places, through which this one reaches those nodes while its own link is broken. They
+    /// see the requests, and need the same `secret_env`. Name no load balancer.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub routers: Vec<String>,
     /// Whether the region is about to be removed: it gets only the starts that name it. It can be neither `home` nor
     /// among `keys`, which must then be given. Default: false.
     #[serde(default)]
@@ -115,7 +119,8 @@ impl Router {
         for (name, region) in &self.regions {
             let urls = region.urls().map_err(Error::Invalid)?;
             let (number, closed) = (RegionId(region.number), region.closed);
-            regions.push(router::RegionOptions { name: name.clone(), number, urls, closed });
+            let routers = base_urls(&region.routers).map_err(Error::Invalid)?;
+            regions.push(router::RegionOptions { name: name.clone(), number, urls, routers, closed });
         }
         Ok(router::Options {
             listen: self.listen,
@@ -163,6 +168,7 @@ impl Router {
                 return Err(format!("regions.{name}.number: another region has {} too", region.number));
             }
             region.urls().map_err(|error| format!("regions.{name}.urls: {error}"))?;
+            base_urls(&region.routers).map_err(|error| format!("regions.{name}.routers: {error}"))?;
         }
         let is_closed = self.regions.iter().map(|(name, region)| (name.as_str(), region.closed)).collect();
         check_home_and_keys(&is_closed, self.home.as_deref(), self.keys.as_deref())?;

@@ -210,7 +210,12 @@ impl Site<'_> {
         let regions = world.holders().into_iter().map(|holders| {
             let region = &topology.regions[&holders.region];
             let urls = holders.clusters.concat();
-            (holders.region, Region { number: region.number, urls, closed: region.closed })
+            // Only where the region has a copy anyway, so that a tenant's requests stay within its regions.
+            let others = topology.locations(&holders.region).into_iter().filter(|other| *other != location);
+            let routers = others
+                .flat_map(|other| world.urls(&topology.regions[other].hosts, topology.world.port))
+                .collect();
+            (holders.region, Region { number: region.number, urls, routers, closed: region.closed })
         });
         let mut http = world.shared.http.clone();
         if self.host.parse::<IpAddr>().is_err() {

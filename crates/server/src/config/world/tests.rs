@@ -57,6 +57,8 @@ fn nine_hosts_get_processes_that_agree() {
     assert_eq!((second.name.as_str(), router.region.as_str()), ("us-2", "us"));
     assert_eq!((router.home.as_deref(), router.regions["ap"].urls.len()), (Some("eu"), 9));
     assert_eq!(router.regions["ap"].urls[0], "https://ap-1.example.com:7300");
+    let detours = &router.regions["ap"].routers;
+    assert_eq!((detours.len(), detours[3].as_str()), (6, "https://eu-1.example.com:7000"));
     assert_eq!(router.witness[0], "https://eu-1.example.com:7050");
 }
 
