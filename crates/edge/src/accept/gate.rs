@@ -144,7 +144,8 @@ impl ConnectionPermit {
     /// Counts the connection no longer for its address.
     pub(super) fn exempt(&self) {
         let mut per_address = self.gate.per_address.lock();
-        if let Some(is_aside) = self.is_aside.lock().take() {
+        let counted = self.is_aside.lock().take();
+        if let Some(is_aside) = counted {
             count_down(&mut per_address, (self.address, is_aside));
         }
     }
