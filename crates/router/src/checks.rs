@@ -9,7 +9,8 @@ use futures_util::future::select_ok;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
-    client::{Clients, cause},
+    client::cause,
+    connections::Clients,
     node::Node,
     regions::{Region, Way},
 };

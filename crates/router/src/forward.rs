@@ -18,7 +18,8 @@ use prometheus_client::metrics::counter::Counter;
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    client::{Clients, Failure},
+    client::Failure,
+    connections::Clients,
     latency::Timing,
     plan::{KEY_HEADER, Plan, Source, Transport},
     regions::Region,

@@ -7,7 +7,7 @@
 //! A request passes through `routes`, `plan`, `dispatch`, `state` and `forward`, in this order. `dispatch` leaves each
 //! kind of placement to a module: `starts`, `names`, `changes`, `list` and `sla`. They choose among the regions of
 //! `topology`. `relay` is a worker to the owner of each region that a real worker serves. `checks` finds the
-//! way to each node, which is a `detour` through another router while a link is broken.
+//! way to each node, which is a `detour` through the `transit` of another router while a link is broken.
 //!
 //! - **Invariant:** the row in [`api::Operation`] decides where a request goes, whether it is repeated and how it is
 //!   measured. A request without a row is refused, so a new operation needs a new router.
@@ -22,6 +22,7 @@ mod certificates;
 mod changes;
 mod checks;
 mod client;
+mod connections;
 mod cutoff;
 mod detour;
 mod dispatch;
@@ -48,6 +49,7 @@ mod starts;
 mod state;
 mod status;
 mod topology;
+mod transit;
 mod uploads;
 
 pub use metrics::metric_families;

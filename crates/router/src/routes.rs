@@ -30,14 +30,14 @@ use tonic::Status;
 use tower::{ServiceExt as _, util::MapRequestLayer};
 
 use crate::{
-    certificates, changes, detour, dispatch,
+    certificates, changes, dispatch,
     forward::{self, Outgoing, RETRY_TIMEOUT},
     grpc::{self, is_call},
     moves,
     plan::{Plan, Subject, unknown_method, unknown_route},
     relay, start_stream,
     state::{Shared, read_json},
-    status, uploads,
+    status, transit, uploads,
 };
 
 pub(crate) fn routes(shared: Arc<Shared>, edge: Edge, secret: Option<HeaderValue>) -> Router {
@@ -66,7 +66,7 @@ pub(crate) fn routes(shared: Arc<Shared>, edge: Edge, secret: Option<HeaderValue
         }))
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
         // First of all, because the router that has sent such a request has checked it, and named its client.
-        .layer(middleware::from_fn_with_state(Arc::clone(&shared), detour::intercept))
+        .layer(middleware::from_fn_with_state(Arc::clone(&shared), transit::intercept))
         .with_state(shared)
 }
 

@@ -18,7 +18,7 @@ use tls::Authorities;
 use tokio::{sync::watch, task::JoinHandle};
 
 use crate::{
-    callers::Callers, checks, client::Clients, latency::Latency, metrics::Metrics, options::Options,
+    callers::Callers, checks, connections::Clients, latency::Latency, metrics::Metrics, options::Options,
     regions::Region, routes::routes, state::Shared, topology::Topology,
 };
 

@@ -19,7 +19,7 @@ use tokio::{sync::watch, time::Instant};
 
 use crate::{
     callers::{Caller, Callers},
-    client::Clients,
+    connections::Clients,
     cutoff,
     forward::{ELECTION_TIMEOUT, Outgoing, RETRY_TIMEOUT, is_success, is_unavailable},
     latency::Latency,
