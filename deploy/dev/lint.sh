@@ -12,7 +12,7 @@ if ! git cat-file -e "$exempt^{commit}" 2>/dev/null; then
 fi
 deploy/dev/setup.sh lint
 tools=$(deploy/dev/python.sh lint mypy==2.5.0 ruff==0.17.8)
-npm_tools=$(deploy/dev/npm.sh biome @biomejs/biome@2.6.11)
+npm_tools=$(deploy/dev/npm.sh biome @biomejs/biome@2.6.12)
 
 # Git sees an uncommitted move only if the index has the new path. A scratch index leaves the real one as it is.
 scratch=$(mktemp -d)

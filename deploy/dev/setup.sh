@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs missing build dependencies. An argument adds more: `testing` for the tests, `browser` for the dashboard
 # tests, `peers` for the comparison with Restate, `release` for the binary to ship, `python` for tools from PyPI,
-# `lint` for shellcheck and npm. Does nothing if everything is installed.
+# `lint` for shellcheck. Does nothing if everything is installed.
 # `generate`, `dist` and `dist-test` add what those targets need, and `ci` rsync.
 set -euo pipefail
 
@@ -27,8 +27,6 @@ if [ "${1:-}" = testing ]; then
   command -v redis-check-rdb >/dev/null && command -v redis-cli >/dev/null || missing+=(redis-tools)
   # For networks of their own.
   command -v ip >/dev/null || missing+=(iproute2)
-  # For the TypeScript SDK.
-  command -v npm >/dev/null || missing+=(nodejs npm)
 fi
 if [ "${1:-}" = testing ] || [ "${1:-}" = python ]; then
   python3 -c 'import venv, ensurepip' 2>/dev/null || missing+=(python3-venv)
@@ -40,19 +38,24 @@ if [[ ${1:-} =~ ^(ci|generate)$ ]] && ! command -v micromamba >/dev/null; then
   echo "error: this needs programs from conda-forge: install micromamba, then run it again" >&2
   exit 1
 fi
+# Debian's Node.js is too old.
+if [[ ${1:-} =~ ^(testing|lint|generate|browser|dist|dist-test|peers)$ ]]; then
+  node=$(node --print 'parseInt(process.versions.node)' 2>/dev/null) || node=0
+  if [ "$node" -lt 26 ]; then
+    echo "error: this needs Node.js 26 or later: install it from nodejs.org or conda-forge, then run this again" >&2
+    exit 1
+  fi
+fi
 if [ "${1:-}" = lint ] || [ "${1:-}" = generate ]; then
   command -v shellcheck >/dev/null || missing+=(shellcheck)
-  command -v npm >/dev/null || missing+=(nodejs npm)
 fi
 if [ "${1:-}" = browser ]; then
   [ -x "${CHROMIUM:-/usr/bin/chromium}" ] || missing+=(chromium)
   # The pictures of the dashboard look the same on every machine.
   [ -z "${SCREENSHOTS:-}" ] || [ -d /usr/share/fonts/opentype/inter ] || missing+=(fonts-inter)
-  command -v npm >/dev/null || missing+=(nodejs npm)
 fi
 if [ "${1:-}" = dist ] || [ "${1:-}" = dist-test ]; then
   command -v dpkg-shlibdeps >/dev/null || missing+=(dpkg-dev)
-  command -v npm >/dev/null || missing+=(nodejs npm)
   python3 -c 'import venv, ensurepip' 2>/dev/null || missing+=(python3-venv)
 fi
 if [ "${1:-}" = dist-test ]; then
@@ -62,7 +65,6 @@ if [ "${1:-}" = dist-test ]; then
 fi
 if [ "${1:-}" = peers ]; then
   command -v ip >/dev/null || missing+=(iproute2)
-  command -v npm >/dev/null || missing+=(nodejs npm)
 fi
 if [ "${1:-}" = release ] && [ -z "${LLVM_BOLT:-}" ]; then
   [ -x /usr/lib/llvm-22/bin/llvm-bolt ] || missing+=(bolt-22)

@@ -6,13 +6,6 @@ import { createServer } from "node:http2";
 
 const [system, role, url, phases] = process.argv.slice(2);
 
-// Restate's SDK uses this, which came with Node.js 22.
-Promise.withResolvers ??= () => {
-  const made = {};
-  made.promise = new Promise((resolve, reject) => Object.assign(made, { resolve, reject }));
-  return made;
-};
-
 /** Both SDKs have a `run` that takes a name and a function. */
 async function parts(context, input) {
   let value = input;

@@ -6,14 +6,6 @@ export BINARY
 BINARY=$(realpath "${BINARY:?the orchestra program}")
 cd "$(dirname "$0")/../../.."
 python=$(deploy/dev/python.sh clients openai==3.77.0 mcp==2.4.1)
-# The client of OpenAI and the conformance suite need a later Node.js than Debian has.
-node=$(realpath -m "${CARGO_TARGET_DIR:-target}")/environments/node-24.16.0
-if [ ! -x "$node/bin/node" ]; then
-  command -v micromamba >/dev/null || { echo "error: install micromamba, then run this again" >&2; exit 1; }
-  echo "installing Node.js 24 from conda-forge" >&2
-  micromamba create --yes --quiet --prefix "$node" --channel conda-forge nodejs=24.16.0 >/dev/null
-fi
-PATH=$node/bin:$PATH
 # Only the alpha of the suite knows revision 2026-07-28.
 NPM_PROGRAMS=$(deploy/dev/npm.sh clients-npm openai@7.83.0 @modelcontextprotocol/client@2.6.0 \
   @modelcontextprotocol/conformance@0.2.0-alpha.12)

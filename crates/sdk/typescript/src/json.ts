@@ -34,7 +34,7 @@ export type Saved<T> = 0 extends 1 & T
 /** Like `JSON.parse`, but an integer that a `number` cannot hold safely becomes a `bigint`. */
 export function parse(text: string): Value {
   if (text.startsWith('"') || !/\d{16}/.test(text)) return JSON.parse(text);
-  // Node.js 20 does not show a reviver the digits, so they pass through the parser as a marked string.
+  // The digits pass through the parser as a marked string, because a reviver takes many times as long as the parser.
   const marker = randomUUID();
   const pieces: string[] = [];
   let copied = 0;
@@ -43,7 +43,6 @@ export function parse(text: string): Value {
     copied = end;
   }
   if (copied === 0) return JSON.parse(text);
-  // A reviver takes many times as long as the parser.
   const revive = (value: unknown): unknown => {
     if (typeof value === "string") return value.startsWith(marker) ? BigInt(value.slice(marker.length)) : value;
     if (typeof value !== "object" || value === null) return value;
@@ -197,9 +196,7 @@ class Writer {
   #open(container: object): string {
     if (this.#ancestors.has(container)) this.#refuse("contains itself", "use an id instead of the reference");
     if (this.#frames.length === DEPTH_MAX) this.#refuse("is nested too deeply", "flatten it");
-    // From Node.js 21 on.
-    const { isRawJSON } = JSON as { isRawJSON?: (value: unknown) => boolean };
-    if (isRawJSON?.(container)) return JSON.stringify(container);
+    if (JSON.isRawJSON(container)) return JSON.stringify(container);
     const keys = Array.isArray(container) ? this.#checkArray(container) : this.#keys(container);
     const { length } = keys ?? (container as unknown[]);
     this.#ancestors.add(container);

@@ -4,16 +4,14 @@
 export type Answer = (result: () => unknown) => void;
 
 export function answerable(): [Promise<unknown>, Answer] {
-  let answer!: Answer;
-  const promise = new Promise((resolve, reject) => {
-    answer = (result) => {
-      try {
-        resolve(result());
-      } catch (error) {
-        reject(error);
-      }
-    };
-  });
+  const { promise, resolve, reject } = Promise.withResolvers();
+  const answer: Answer = (result) => {
+    try {
+      resolve(result());
+    } catch (error) {
+      reject(error);
+    }
+  };
   return [promise, answer];
 }
 

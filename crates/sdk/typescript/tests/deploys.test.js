@@ -101,6 +101,10 @@ for (const mode of ["generate", "stream"]) {
     const schemas = [
       [z.object({ euros: z.number() }).transform(({ euros }) => ({ cents: euros * 100 })), 200],
       [jsonSchema({ type: "object", properties: { euros: { type: "number" } } }), 2],
+      [
+        jsonSchema({ $schema: "http://json-schema.org/draft-06/schema#", properties: { euros: { type: "number" } } }),
+        2,
+      ],
     ];
     for (const [inputSchema, expected] of schemas) {
       const paid = [];

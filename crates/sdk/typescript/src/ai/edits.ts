@@ -18,7 +18,9 @@ export async function validate(tool: Tool, edit: unknown): Promise<Checked> {
   const schema = asSchema(tool.inputSchema);
   if (schema.validate) return schema.validate(edit);
   // The AI SDK checks nothing against a plain JSON Schema, such as that of an MCP server's tool.
-  const { valid, errors } = new Validator(structuredClone(await schema.jsonSchema) as Schema, "2020-12").validate(edit);
+  // The validator throws on a `$schema` that it does not know, such as draft 6. Its default reads those schemas too.
+  const { $schema: _, ...rules } = await schema.jsonSchema;
+  const { valid, errors } = new Validator(rules as Schema).validate(edit);
   if (valid) return { success: true, value: edit };
   return { success: false, error: new Error(errors.map(({ error }) => error).join(" ")) };
 }
