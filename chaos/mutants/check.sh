@@ -63,7 +63,7 @@ trap 'rm -rf "$copy"' EXIT
 # The real build must stay as it is. Starting from a copy of it, only the patched crates and their users are compiled.
 git ls-files -z | xargs -0 cp --archive --parents --target-directory="$copy"
 mkdir -p "$copy/target/debug"
-cp --archive "$target"/debug/{.fingerprint,build,deps} "$copy/target/debug"
+cp --archive "$target/debug/build" "$copy/target/debug"
 ln -s "$target/redis" "$copy/target/redis"
 export CXX=${CXX:-$PWD/deploy/dev/cxx.sh} CARGO_TARGET_DIR=$copy/target
 cd "$copy"

@@ -162,7 +162,7 @@ pub(crate) async fn check_survivors(
     random: &mut StdRng,
 ) -> anyhow::Result<Vec<String>> {
     let mut violations = Vec::new();
-    for (key, session) in survivors.choose_multiple(random, SAMPLE) {
+    for (key, session) in survivors.sample(random, SAMPLE) {
         let again = api.start(NAME, key, &json!({"n": key})).await?;
         if again != session.id {
             violations.push(format!("key {key} now returns session {again} instead of {}", session.id));

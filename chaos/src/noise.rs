@@ -1,7 +1,7 @@
 //! Content that cannot be compressed, and that a seed makes again.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use rand::{RngCore as _, SeedableRng as _, rngs::StdRng};
+use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
 
 /// The bytes with a number, which differ from those with any other.
 pub(crate) fn bytes(seed: u64, number: usize, len: usize) -> Vec<u8> {

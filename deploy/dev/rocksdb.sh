@@ -5,8 +5,8 @@ set -euo pipefail
 cd "$(dirname "$0")/../.."
 version=$(sed -n '/^name = "librocksdb-sys"$/{n;s/^version = "\(.*\)"$/\1/p}' Cargo.lock)
 # The newest first: earlier builds may have had other options.
-ls -t "$1"/debug/build/librocksdb-sys-*/output 2>/dev/null | while read -r output; do
-  library=${output%/output}/out/librocksdb.a
+ls -t "$1"/debug/build/librocksdb-sys/*/run/stdout 2>/dev/null | while read -r output; do
+  library=${output%/run/stdout}/out/librocksdb.a
   if [ -f "$library" ] && grep -q "/librocksdb-sys-$version\$" "$output"; then
     echo "ROCKSDB_LIB_DIR=$(realpath "$(dirname "$library")") ROCKSDB_STATIC=1 RUSTFLAGS=-Clink-arg=-lstdc++"
     exit

@@ -1,7 +1,7 @@
 # Builds the binary, and an image that runs it as an unprivileged user. Run from the root of the repository:
 #   docker build -f deploy/docker/Dockerfile -t orchestra .
 # To pin the bases, add their digests: --build-arg BASE=debian:trixie-slim@sha256:…
-ARG BUILDER=rust:1.95-trixie
+ARG BUILDER=rust:1.100-trixie
 ARG BASE=debian:trixie-slim
 # `build` compiles the program. `finished` takes the file `orchestra` from the context, as deploy/dist/image.sh does.
 ARG PROGRAM=build

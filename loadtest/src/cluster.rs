@@ -235,7 +235,7 @@ impl BenchCluster {
             let (loaded, left) = (Arc::clone(self), Arc::clone(&left));
             tasks.spawn(async move {
                 let take = |left: u64| left.checked_sub(1);
-                while left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok() {
+                while left.try_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok() {
                     loaded.call(client, call).await?;
                 }
                 anyhow::Ok(())

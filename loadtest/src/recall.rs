@@ -7,7 +7,7 @@ use consensus::Node;
 use ids::{ShardId, Timestamp};
 use machine::{Command, Embedding, MemoryRequest, MemoryRow, MemoryUpdate, NewMemory, Outcome, limits};
 use memory::{EmbedFuture, Embedder, Memory, Namespace, Query, SharedVectors};
-use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use redis_tier::{Certificates, Options, Redis};
 use testkit::{RedisServer, wait_until};
 

@@ -11,7 +11,7 @@ use std::{
 
 use anyhow::Context as _;
 use ids::Timestamp;
-use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use serde_json::{Value, json};
 use testkit::{
     Cluster,

@@ -11,7 +11,7 @@ use std::{
 };
 
 use anyhow::Context as _;
-use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use sdk::{api::StartSessionRequest, starter::Starter};
 use serde_json::{Value, json};
 use testkit::{

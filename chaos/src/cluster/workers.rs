@@ -6,7 +6,7 @@ use std::{
 };
 
 use anyhow::Context as _;
-use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use serde_json::{Value, json};
 use testkit::{Cluster, wait_until};
 use tokio::{task::JoinSet, time::Instant};

@@ -9,7 +9,7 @@ use std::{
     ffi::{OsStr, OsString},
 };
 
-use rand::{Rng as _, rngs::StdRng};
+use rand::{RngExt as _, rngs::StdRng};
 
 /// Writes are torn only at sector boundaries.
 const SECTOR: usize = 512;

@@ -13,7 +13,7 @@ use std::{path::Path, sync::Arc, time::Duration};
 
 use anyhow::Context as _;
 use ids::SessionId;
-use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use testkit::{Cluster, ScriptedVendor, WithLogs as _, free_address};
 use tokio::{task::JoinSet, time::Instant};
 

@@ -8,7 +8,7 @@ use std::{
 
 use anyhow::{Context as _, ensure};
 use ids::SessionId;
-use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use reqwest::Client;
 use serde_json::Value;
 use testkit::history::{Action, History, Outcome};

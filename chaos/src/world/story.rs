@@ -7,7 +7,7 @@ use futures_util::{
     FutureExt as _,
     future::{join, join_all, try_join_all, try_join3},
 };
-use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};

@@ -62,8 +62,14 @@ pub use permission::Permission;
 pub use raft::Activity;
 pub use versions::{FinalizeError, Release, Unsupported};
 
-/// Exports for the storage conformance suite. Not a public API.
+/// Exports for tests that use openraft directly, such as its conformance suite. Not a public API.
 #[doc(hidden)]
 pub mod conformance {
     pub use crate::raft::{LogStore, StateMachine, Types};
+
+    /// The Raft instance of a replica.
+    #[must_use]
+    pub fn raft(group: &crate::Group) -> &openraft::Raft<Types, StateMachine> {
+        group.raft()
+    }
 }

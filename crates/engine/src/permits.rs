@@ -77,7 +77,7 @@ impl Permits {
             // The semaphore is never closed.
             let held = self.jobs.acquire().await.ok();
             let repaid =
-                self.surplus.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1));
+                self.surplus.try_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1));
             match held {
                 Some(held) if repaid.is_ok() => held.forget(),
                 held => return Permit { permits: self, held },

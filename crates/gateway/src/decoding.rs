@@ -47,7 +47,7 @@ impl Charge {
         let (before, after) = (self.bytes.get(), self.bytes.get() + bytes);
         let more = after.saturating_sub(FREE_BYTES) - before.saturating_sub(FREE_BYTES);
         let take = |total: usize| Some(total + more).filter(|total| *total <= self.limit());
-        let fits = more == 0 || TOTAL.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok();
+        let fits = more == 0 || TOTAL.try_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok();
         if fits {
             self.bytes.set(after);
         } else {

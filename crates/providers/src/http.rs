@@ -204,6 +204,7 @@ impl HttpProvider {
         }
     }
 
+    #[expect(clippy::result_large_err, reason = "returned once per request to a model")]
     async fn ask(
         &self,
         request: &Request,

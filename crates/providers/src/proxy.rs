@@ -55,8 +55,10 @@ mod tests {
 
     #[test]
     fn this_machine_is_reached_directly_and_errors_name_the_proxy() {
-        let rules =
-            Matcher::builder().all("http://user:sesame@proxy.example:3128").no("inside.example").build();
+        let rules = Matcher::builder()
+            .all("http://user:sesame@proxy.example:3128")
+            .no("inside.example")
+            .build_lossy();
         let explain = |url: &str| Route::by_rules(&url.parse().unwrap(), &rules).explain("failed".into());
         for host in [
             "127.0.0.1:80",

@@ -208,7 +208,7 @@ impl Window {
 mod tests {
     use std::{cmp::Reverse, collections::BinaryHeap};
 
-    use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
+    use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
     use super::*;
 

@@ -44,7 +44,7 @@ impl Reservation {
             return Ok(());
         }
         let take = |total: usize| Some(total + len - self.0).filter(|total| *total <= TOTAL_BYTES_MAX);
-        if TOTAL.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_err() {
+        if TOTAL.try_update(Ordering::Relaxed, Ordering::Relaxed, take).is_err() {
             let detail = format!(
                 "the large requests that this router holds have reached their limit of {TOTAL_BYTES_MAX} bytes; \
                  retry, with fewer at once"

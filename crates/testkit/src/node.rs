@@ -12,6 +12,8 @@ use std::{
 
 use anyhow::{Context as _, bail};
 use rustix::process::{Pid, Signal, kill_process};
+
+use crate::requirements::build_directories;
 use tokio::time::Instant;
 
 use crate::WithLogs as _;
@@ -33,12 +35,8 @@ pub fn binary() -> anyhow::Result<PathBuf> {
         return Ok(path.into());
     }
     let running = std::env::current_exe().context("locate the running program")?;
-    let found = running
-        .ancestors()
-        .skip(1)
-        .take(2)
-        .map(|directory| directory.join("orchestra"))
-        .find(|path| path.is_file());
+    let found =
+        build_directories(&running).map(|directory| directory.join("orchestra")).find(|path| path.is_file());
     found.context(
         "the orchestra binary is not built: run `cargo build -p cli` first, or set BINARY_UNDER_TEST",
     )

@@ -2,7 +2,7 @@
 
 use std::{
     io::{self, Write as _},
-    path::PathBuf,
+    path::{Path, PathBuf},
 };
 
 /// Says on stderr that a test does not run, because it needs something that is missing here.
@@ -16,10 +16,16 @@ pub fn not_run(needs: &str) {
     let _ = writeln!(io::stderr(), "NOT RUN: a test that needs {needs}");
 }
 
+/// The directories above a program that cargo has built, as far as the target directory. The deepest programs are
+/// tests, in `PROFILE/build/PACKAGE/HASH/out`.
+pub(crate) fn build_directories(program: &Path) -> impl Iterator<Item = &Path> {
+    program.ancestors().skip(1).take(6)
+}
+
 /// A directory that a script has put into the target directory.
 pub(crate) fn installed(name: &str) -> Option<PathBuf> {
     let running = std::env::current_exe().ok()?;
-    let mut directories = running.ancestors().skip(1).take(3).map(|directory| directory.join(name));
+    let mut directories = build_directories(&running).map(|directory| directory.join(name));
     directories.find(|directory| directory.is_dir())
 }
 

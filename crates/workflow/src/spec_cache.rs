@@ -146,8 +146,7 @@ impl<K, V> Weighter<K, (V, usize)> for Size {
 
 impl<K: Eq + Hash, V> Default for Parsed<K, V> {
     fn default() -> Self {
-        const TYPICAL_ENTRIES: usize = 16_384;
-        Self(Mutex::new(unsync::Cache::with_weighter(TYPICAL_ENTRIES, BYTES_MAX, Size)))
+        Self(Mutex::new(unsync::Cache::with_weighter(BYTES_MAX, Size)))
     }
 }
 

@@ -8,7 +8,7 @@
 
 use std::sync::LazyLock;
 
-use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use serde_json::{Value, json};
 
 /// Model calls of a session. Page 0 is the question, this page the answer, and those between are the tool's results.

@@ -10,7 +10,7 @@ use futures_util::{
     StreamExt as _,
     stream::{self, BoxStream},
 };
-use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use serde_json::Value;
 use testkit::{Piece, ScriptedVendor, free_address};
 use tokio::sync::watch;

@@ -31,7 +31,7 @@ use std::{io::Write as _, sync::Arc, time::Duration};
 use anyhow::Context as _;
 use futures_util::{StreamExt as _, stream};
 use rand::{
-    Rng as _, SeedableRng as _,
+    RngExt as _, SeedableRng as _,
     rngs::StdRng,
     seq::{IndexedRandom as _, IteratorRandom as _},
 };

@@ -83,6 +83,7 @@ fn wait<'a>(task: &'a Task, op: &'a Value) -> BoxFuture<'a, Result<Value, Failur
     }
 }
 
+#[expect(clippy::result_large_err, reason = "handlers get this very type")]
 async fn part(task: &Task, op: &Value, calls: &Calls) -> Result<Value, DetailedFailure> {
     let number = {
         let (mut calls, name) = (calls.lock().unwrap(), op["run"].as_str().unwrap());

@@ -76,7 +76,7 @@ async fn logs_are_sent_to_a_collector_with_retries() {
         if header("authorization") != "Bearer canary-of-the-collector" {
             return StatusCode::UNAUTHORIZED;
         }
-        if refusals.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1)).is_ok() {
+        if refusals.try_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1)).is_ok() {
             return StatusCode::SERVICE_UNAVAILABLE;
         }
         heard.lock().unwrap().extend(body.lines().map(|line| serde_json::from_str::<Value>(line).unwrap()));

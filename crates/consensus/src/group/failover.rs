@@ -115,7 +115,7 @@ impl Group {
         LEASE_HEARTBEATS * self.links.heartbeat()
     }
 
-    fn vote(&self) -> Vote {
+    pub(crate) fn vote(&self) -> Vote {
         self.raft.metrics().borrow_watched().vote
     }
 }

@@ -195,22 +195,27 @@ impl Service {
                 let request = wire::to_heartbeat(heartbeat)?;
                 group.heard_from(request.vote);
                 group.record_leader(request.vote);
-                match group.raft().append_entries(request.clone()).await {
+                let leader = request.vote;
+                match group.raft().append_entries(request).await {
                     Ok(response) => {
-                        let silence = group.silence_of_others(request.vote);
-                        response::Body::Heartbeat(wire::heartbeat_response(response, &request, silence))
+                        let silence = group.silence_of_others(leader);
+                        response::Body::Heartbeat(wire::heartbeat_response(&response, silence))
                     }
                     Err(_) => stopped(),
                 }
             }
-            request::Body::Vote(ballot) => match group.raft().vote(wire::to_ballot(ballot)?).await {
-                Ok(response) => response::Body::Voted(wire::voted(&response)),
-                Err(_) => stopped(),
-            },
-            request::Body::PreVote(ballot) => match group.pre_vote(wire::to_ballot(ballot)?).await {
-                Ok(response) => response::Body::Voted(wire::voted(&response)),
-                Err(_) => stopped(),
-            },
+            request::Body::Vote(ballot) => {
+                match group.raft().vote(wire::to_ballot(ballot, group.vote())?).await {
+                    Ok(response) => response::Body::Voted(wire::voted(&response)),
+                    Err(_) => stopped(),
+                }
+            }
+            request::Body::PreVote(ballot) => {
+                match group.pre_vote(wire::to_ballot(ballot, group.vote())?).await {
+                    Ok(response) => response::Body::Voted(wire::voted(&response)),
+                    Err(_) => stopped(),
+                }
+            }
             request::Body::Transfer(_) if self.must_not_lead() => {
                 response::Body::Transferred("the node is stopping, cannot write, or is still joining".into())
             }

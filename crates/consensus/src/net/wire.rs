@@ -3,13 +3,12 @@
 use std::io;
 
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, StreamAppendResult,
-    TransferLeaderRequest, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, TransferLeaderRequest, VoteRequest, VoteResponse,
 };
 use proto::peer;
 
 use crate::raft::{
-    Entry, Types,
+    Entry, Types, Vote,
     records::{invalid, log_id, open_entry, seal_entry, to_log_id, to_vote, vote},
 };
 
@@ -57,40 +56,30 @@ pub(crate) fn to_heartbeat(message: peer::Heartbeat) -> io::Result<AppendEntries
     })
 }
 
-pub(crate) fn append_response(result: &StreamAppendResult<Types>) -> peer::AppendResponse {
+pub(crate) fn append_response(result: &AppendResult<Types>) -> peer::AppendResponse {
     use peer::append_response::Result as Message;
     let result = match result {
         Ok(last) => Message::Ok(peer::Flushed { last: last.as_ref().map(log_id) }),
-        Err(StreamAppendError::Conflict(at)) => Message::Conflict(log_id(at)),
-        Err(StreamAppendError::HigherVote(higher)) => Message::HigherVote(vote(higher)),
+        Err(AppendError::Conflict { log_id: at, hint: _ }) => Message::Conflict(log_id(at)),
+        Err(AppendError::HigherVote(higher)) => Message::HigherVote(vote(higher)),
     };
     peer::AppendResponse { result: Some(result), other_leaders_silent_ms: 0 }
 }
 
-/// The response to a heartbeat. A conflict refers to the request's `prev_log_id`.
 pub(crate) fn heartbeat_response(
-    response: AppendEntriesResponse<Types>,
-    request: &AppendEntriesRequest<Types>,
+    result: &AppendResult<Types>,
     silence_of_others: std::time::Duration,
 ) -> peer::AppendResponse {
-    let result = match (response, request.prev_log_id) {
-        (AppendEntriesResponse::Success, last) => Ok(last),
-        (AppendEntriesResponse::PartialSuccess(last), _) => Ok(last),
-        (AppendEntriesResponse::Conflict, Some(at)) => Err(StreamAppendError::Conflict(at)),
-        // Nothing precedes the first entry, so there is no conflict.
-        (AppendEntriesResponse::Conflict, None) => Ok(None),
-        (AppendEntriesResponse::HigherVote(higher), _) => Err(StreamAppendError::HigherVote(higher)),
-    };
     let other_leaders_silent_ms = u64::try_from(silence_of_others.as_millis()).unwrap_or_default();
-    peer::AppendResponse { other_leaders_silent_ms, ..append_response(&result) }
+    peer::AppendResponse { other_leaders_silent_ms, ..append_response(result) }
 }
 
-pub(crate) fn to_append_response(message: peer::AppendResponse) -> io::Result<StreamAppendResult<Types>> {
+pub(crate) fn to_append_response(message: peer::AppendResponse) -> io::Result<AppendResult<Types>> {
     use peer::append_response::Result as Message;
     Ok(match required("result", message.result)? {
         Message::Ok(flushed) => Ok(flushed.last.map(to_log_id)),
-        Message::Conflict(at) => Err(StreamAppendError::Conflict(to_log_id(at))),
-        Message::HigherVote(higher) => Err(StreamAppendError::HigherVote(to_vote(higher))),
+        Message::Conflict(at) => Err(AppendError::Conflict { log_id: to_log_id(at), hint: None }),
+        Message::HigherVote(higher) => Err(AppendError::HigherVote(to_vote(higher))),
     })
 }
 
@@ -98,14 +87,16 @@ pub(crate) fn ballot(request: &VoteRequest<Types>) -> peer::Ballot {
     peer::Ballot {
         vote: Some(vote(&request.vote)),
         last: request.last_log_id.as_ref().map(log_id),
-        transfer: request.leadership_transfer,
+        transfer: request.leadership_transfer_from.is_some(),
     }
 }
 
-pub(crate) fn to_ballot(message: peer::Ballot) -> io::Result<VoteRequest<Types>> {
+/// `own_vote` is that of the voter. A ballot does not say which leader has handed over, so it ends the lease of any:
+/// no read or write depends on a lease.
+pub(crate) fn to_ballot(message: peer::Ballot, own_vote: Vote) -> io::Result<VoteRequest<Types>> {
     let mut request =
         VoteRequest::new(required("vote", message.vote.map(to_vote))?, message.last.map(to_log_id));
-    request.leadership_transfer = message.transfer;
+    request.leadership_transfer_from = message.transfer.then_some(own_vote);
     Ok(request)
 }
 
@@ -173,6 +164,16 @@ mod tests {
                 assert_eq!(format!("{again:?}"), format!("{request:?}"));
             }
         });
+    }
+
+    #[test]
+    fn only_the_ballot_of_a_hand_over_ends_the_lease_of_the_voter() {
+        let (leader, candidate) = (Vote::new_committed(1, 7), Vote::new(2, 8));
+        for transfer_from in [None, Some(leader)] {
+            let sent =
+                VoteRequest { leadership_transfer_from: transfer_from, ..VoteRequest::new(candidate, None) };
+            assert_eq!(to_ballot(ballot(&sent), leader).unwrap(), sent);
+        }
     }
 
     #[test]

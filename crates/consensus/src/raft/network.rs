@@ -22,8 +22,8 @@ use openraft::{
         RaftNetworkFactory,
     },
     raft::{
-        AppendEntriesRequest, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
-        TransferLeaderResponse, VoteRequest, VoteResponse,
+        AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+        VoteRequest, VoteResponse,
     },
     type_config::alias::{SnapshotOf, VoteOf},
 };
@@ -126,7 +126,7 @@ impl Client {
         &self,
         request: &AppendEntriesRequest<Types>,
         timeout: Duration,
-    ) -> Result<StreamAppendResult<Types>, RPCError<Types>> {
+    ) -> Result<AppendResult<Types>, RPCError<Types>> {
         match self.control(request::Body::Heartbeat(wire::heartbeat(request)), timeout).await? {
             response::Body::Heartbeat(response) => {
                 wire::to_append_response(response).map_err(|error| malformed(&error))
@@ -153,7 +153,7 @@ impl NetBackoff<Types> for Client {
     }
 }
 
-pub(crate) type Appended = Result<StreamAppendResult<Types>, RPCError<Types>>;
+pub(crate) type Appended = Result<AppendResult<Types>, RPCError<Types>>;
 
 impl NetStreamAppend<Types> for Client {
     fn stream_append<'s, S>(

@@ -1,6 +1,7 @@
 //! Changes of the members that are interrupted or cannot finish, and nodes that are behind.
 
 use std::{
+    collections::BTreeMap,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -10,9 +11,11 @@ use std::{
 
 use consensus::{
     Change, FinalizeError, Group, Member, Node, NodeOptions, Observer, SyncError, SystemClock, backup,
+    conformance,
 };
 use ids::{NodeId, ShardId, Timestamp};
 use machine::Command;
+use openraft::EntryPayload;
 use storage::MetadataEntry;
 use tokio::time::timeout;
 
@@ -21,39 +24,45 @@ use crate::{
     restartable::{Cluster, TIMEOUT, until},
 };
 
-/// Ends the node that runs a removal once the first shard has committed this many of its two entries.
-async fn interrupt_removal(entries: u64) {
-    let (mut cluster, node) = (Cluster::start(4, 3).await, NodeId(4));
-    until("the first node leads", || cluster.replica(0, 0).is_leader()).await;
-    let (_, before) = cluster.replica(0, 0).propose_here(Command::FireTimers).await.unwrap();
-    {
-        let committed = || cluster.replica(0, 0).progress().applied.unwrap();
-        let change = Change::Remove { node };
-        let reached = async {
-            while committed() < before + entries {
-                tokio::task::yield_now().await;
-            }
-        };
-        tokio::select! {
-            biased;
-            () = reached => {}
-            result = cluster.node(0).change_members(&change) => panic!("it was not interrupted: {result:?}"),
-        }
-    }
+/// Ends the node that has begun to remove another, which the others then have to finish.
+async fn interrupt_removal(mut cluster: Cluster, node: NodeId) {
     assert!(cluster.replica(0, 2).members().contains_key(&node));
     cluster.stop(0).await;
     let has_left = |group: &Group| !group.members().contains_key(&node);
     until("the node has left every shard", || cluster.node(1).groups().values().all(has_left)).await;
 }
 
+/// A leader of 0.4 removes a voter in two steps. This is the first.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_removal_that_is_interrupted_in_a_joint_configuration_finishes() {
-    interrupt_removal(1).await;
+    let cluster = Cluster::start(4, 3).await;
+    until("the first node leads", || cluster.replica(0, 0).is_leader()).await;
+    let leader = cluster.replica(0, 0);
+    leader.propose_here(Command::FireTimers).await.unwrap();
+    let nodes: BTreeMap<u64, Member> =
+        leader.members().into_iter().map(|(node, membership)| (node.0, membership.member)).collect();
+    let joint = openraft::Membership::new(vec![[1, 2, 3, 4].into(), [1, 2, 3].into()], nodes).unwrap();
+    conformance::raft(leader).append_membership(joint, EntryPayload::Blank, []).await.unwrap();
+    interrupt_removal(cluster, NodeId(4)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_removal_that_is_interrupted_between_shards_finishes() {
-    interrupt_removal(2).await;
+    let (cluster, node) = (Cluster::start(4, 3).await, NodeId(4));
+    until("the first node leads", || cluster.replica(0, 0).is_leader()).await;
+    let (_, before) = cluster.replica(0, 0).propose_here(Command::FireTimers).await.unwrap();
+    let change = Change::Remove { node };
+    let first_shard_changed = async {
+        while cluster.replica(0, 0).progress().applied.unwrap() <= before {
+            tokio::task::yield_now().await;
+        }
+    };
+    tokio::select! {
+        biased;
+        () = first_shard_changed => {}
+        result = cluster.node(0).change_members(&change) => panic!("it was not interrupted: {result:?}"),
+    }
+    interrupt_removal(cluster, node).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use geo::{Escrow, Grant, Holding, Report};
 use ids::RegionId;
-use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
 const REGIONS: [RegionId; 3] = [RegionId(0), RegionId(1), RegionId(2)];
 const TICK: Duration = Duration::from_millis(20);

@@ -9,7 +9,7 @@ use std::{
 use geo::{Claim, Lease, PeerClock, Span, Standbys, Terms, Witness};
 use ids::{Epoch, Position};
 use machine::{Lineage, OwnershipRow};
-use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
 use crate::mutant::Mutant;
 

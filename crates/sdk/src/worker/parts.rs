@@ -111,6 +111,7 @@ impl Task {
     /// # Errors
     ///
     /// As for [`Task::run`].
+    #[expect(clippy::result_large_err, reason = "handlers get this very type")]
     pub fn run_part<T, F>(
         &self,
         part: Part<'_>,

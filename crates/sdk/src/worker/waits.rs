@@ -187,6 +187,7 @@ impl Task {
     ///
     /// `child_failed`, whose data has the child's `session`, `status`, `code` and `message`; or why the child cannot
     /// start. Also as for [`Task::ask`].
+    #[expect(clippy::result_large_err, reason = "handlers get this very type")]
     pub fn call<T: DeserializeOwned>(
         &self,
         child: Child<'_>,

@@ -63,6 +63,17 @@ fn a_directory_without_chunks_has_no_blob_files() {
     assert_eq!(blob_files(temp.path()), BTreeSet::new());
 }
 
+#[test]
+fn a_blob_file_that_a_crash_has_cut_short_is_deleted() {
+    let temp = tempfile::tempdir().unwrap();
+    put_chunks(&open(temp.path()));
+    let files = blob_files(temp.path());
+    let whole = std::fs::read(temp.path().join(files.first().unwrap())).unwrap();
+    std::fs::write(temp.path().join("000002.blob"), &whole[..whole.len() / 2]).unwrap();
+    drop(open(temp.path()));
+    assert_eq!(blob_files(temp.path()), files);
+}
+
 #[tokio::test]
 async fn removed_chunks_free_the_disk_and_few_do_not_rewrite_the_others() {
     let temp = tempfile::tempdir().unwrap();

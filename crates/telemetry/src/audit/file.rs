@@ -74,12 +74,12 @@ fn append(directory: &Path, Date { year, month, day }: Date, bytes_max: u64, lin
         number += 1;
     }
     let mut file = File::options().create(true).read(true).append(true).open(path(number))?;
-    let (length, mut last) = (file.metadata()?.len(), [b'\n']);
+    let (length, mut last) = (file.metadata()?.len(), *b"\n");
     if length > 0 {
         file.read_exact_at(&mut last, length - 1)?;
     }
     // A line that a crash or a full disk has torn must not spoil the next one.
-    if last != [b'\n'] {
+    if last != *b"\n" {
         file.write_all(b"\n")?;
     }
     file.write_all(lines.as_bytes())?;

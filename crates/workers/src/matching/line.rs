@@ -147,7 +147,7 @@ impl Line {
 #[cfg(test)]
 mod tests {
     use ids::{RegionId, SessionId, ShardId, StepId};
-    use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
+    use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
     use super::*;
 

@@ -145,7 +145,7 @@ impl Registry {
             };
             self.orphans.insert(*task);
             held.worker = None;
-            held.orphaned_at = Some(now).filter(|_| !lost);
+            held.orphaned_at = (!lost).then_some(now);
             held.handed_back = worker.hello.capacity == 0;
         }
     }

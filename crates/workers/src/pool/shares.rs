@@ -161,7 +161,7 @@ impl Share {
 #[cfg(test)]
 mod tests {
     use ids::{Dispatch, SessionId, StepId};
-    use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
+    use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
     use super::*;
 

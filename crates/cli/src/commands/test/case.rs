@@ -120,7 +120,7 @@ impl Expected {
         Self {
             status: status.or_else(|| error.as_ref().map(|_| "failed")).unwrap_or("completed").to_owned(),
             error,
-            output: Some(node.get("output").json()).filter(|_| has_output),
+            output: has_output.then(|| node.get("output").json()),
             elapsed_ms: duration(node.get("elapsed")),
             path: names("path"),
             not_run: names("not_run"),
