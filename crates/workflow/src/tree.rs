@@ -313,7 +313,8 @@ fn plain(text: &str) -> Result<Value, &'static str> {
             && !digits.is_empty()
             && digits.chars().all(|digit| digit.is_digit(radix))
         {
-            return u64::from_str_radix(digits, radix).map(Value::from).map_err(|_| out_of_range);
+            // A longer one is an id or an address.
+            return Ok(u64::from_str_radix(digits, radix).map_or_else(|_| Value::from(text), Value::from));
         }
     }
     let unsigned = text.strip_prefix(['-', '+']).unwrap_or(text);
@@ -408,6 +409,14 @@ mod tests {
         let diagnostics = Diagnostics::new("w");
         let value = Value::read(&tree, Reader { source, diagnostics: &diagnostics });
         diagnostics.into_result(value).map_err(|errors| errors.to_string())
+    }
+
+    #[test]
+    fn hexadecimal_digits_beyond_64_bits_are_text() {
+        for digits in [17, 32, 40] {
+            let id = format!("0x{}", "f".repeat(digits));
+            assert_eq!(read(&id), Ok(json!(id)));
+        }
     }
 
     #[test]
