@@ -17,9 +17,9 @@ pub fn not_run(needs: &str) {
 }
 
 /// The directories above a program that cargo has built, as far as the target directory. The deepest programs are
-/// tests, in `PROFILE/build/PACKAGE/HASH/out`.
+/// tests, in `PROFILE/build/PACKAGE/HASH/out`. `build` is left out: its `redis` is the crate, not the server.
 pub(crate) fn build_directories(program: &Path) -> impl Iterator<Item = &Path> {
-    program.ancestors().skip(1).take(6)
+    program.ancestors().skip(1).take(6).filter(|directory| !directory.ends_with("build"))
 }
 
 /// A directory that a script has put into the target directory.
