@@ -103,10 +103,11 @@ pub fn new_node_id() -> NodeId {
     NodeId(rand::random_range(1..1 << 48))
 }
 
-/// Whether a node has finished joining. While a shard changes its voters, it also needs a majority of the former ones:
-/// it could not yet do without one of them.
+/// Whether a node has finished joining. The next leader may discard an uncommitted promotion. And while a shard
+/// changes its voters, it also needs a majority of the former ones: it could not yet do without one of them.
 fn has_joined(groups: &BTreeMap<ShardId, Group>, node: NodeId) -> bool {
-    is_member(groups, node) && !groups.values().any(Group::is_changing_voters)
+    let is_promoted = |group: &Group| group.applied_members().get(&node).is_some_and(|member| member.voter);
+    is_member(groups, node) && groups.values().all(|group| is_promoted(group) && !group.is_changing_voters())
 }
 
 /// Asks members to admit this node, until it is a member.

@@ -119,6 +119,20 @@ impl Observer for Brake {
     fn restore(&self, _: Vec<MetadataEntry>) {}
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_has_not_joined_while_its_vote_is_only_in_its_log() {
+    let (mut cluster, brake) = (Cluster::start(3, 1).await, Arc::new(Brake(true.into())));
+    let members = cluster.replica(0, 0).members().into_values();
+    cluster.node(0).set_roster(&members.map(|membership| membership.member.peer).collect::<Vec<_>>());
+    cluster.replace_disk_with(2, Arc::<Brake>::clone(&brake)).await;
+    until("its log makes it a voter", || cluster.node(2).is_member()).await;
+    let joined = || until("the node has joined", || !cluster.node(2).is_joining());
+    let too_early = timeout(Duration::from_secs(1), joined()).await;
+    brake.0.store(false, Ordering::SeqCst);
+    assert!(too_early.is_err(), "the next leader could still discard the entry");
+    joined().await;
+}
+
 /// Like a follower that is cut off just after the leader has told it how far to apply.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_follower_that_stays_behind_neither_backs_up_nor_trusts_its_members() {

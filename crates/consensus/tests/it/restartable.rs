@@ -71,10 +71,14 @@ impl Cluster {
 
     /// Starts a node again with an empty directory.
     pub(crate) async fn replace_disk(&mut self, number: usize) {
+        self.replace_disk_with(number, Arc::new(())).await;
+    }
+
+    pub(crate) async fn replace_disk_with(&mut self, number: usize, observer: Arc<dyn Observer>) {
         self.stop(number).await;
         std::fs::remove_dir_all(self.path(number)).unwrap();
         self.new_disks[number] += 1;
-        self.restart(number).await;
+        self.restart_with(number, observer).await;
     }
 
     pub(crate) fn node(&self, number: usize) -> &Node {
