@@ -35,6 +35,8 @@ const SHARDS: u16 = 24;
 const BASE: usize = 3;
 const WARM_UP_SECONDS: u64 = 2;
 const IDLE_SECONDS: u64 = 5;
+/// Within this time, a node with the default `flush_seconds` has written its state to tables.
+const FLUSH_SECONDS: u64 = 33;
 /// Enough to use up a limited node's quota, although each of its commits waits for the next period.
 const CLIENTS_PER_NODE: usize = 32;
 /// A limited node answers late, and default heartbeats would take much of its quota.
@@ -111,6 +113,7 @@ pub(super) async fn run(args: &GrowthArgs, directory: &Path, seconds: u64) -> an
 struct Usage {
     seconds: f64,
     written: f64,
+    /// The files of the state. Those of the log have a size that does not grow with the steps.
     stored: f64,
     /// All bytes on loopback, whoever has sent them.
     loopback: f64,
@@ -121,7 +124,7 @@ impl Usage {
         let read = |server| {
             let counters = Counters::read(slice::from_ref(server))?;
             let [written, stored, loopback] =
-                [counters.process_bytes, file_bytes(&server.data), counters.loopback_bytes]
+                [counters.process_bytes, file_bytes(&server.data.join("state")), counters.loopback_bytes]
                     .map(|n| growth(0, n));
             Ok(Self { seconds: counters.server_seconds, written, stored, loopback })
         };
@@ -161,10 +164,8 @@ impl Window {
 
     /// The largest usage of any node for a step, beyond what that node uses while it is idle.
     fn busiest_per_step(&self, idle: &Self) -> Usage {
-        let per_step = |(busy, idle): (&Usage, &Usage)| {
-            // Files also shrink while a node is idle, which is no saving of later steps.
-            busy.combine(*idle, |busy, idle| (busy - idle.max(0.0)) / self.steps)
-        };
+        let per_step =
+            |(busy, idle): (&Usage, &Usage)| busy.combine(*idle, |busy, idle| (busy - idle) / self.steps);
         Self { nodes: self.nodes.iter().zip(&idle.nodes).map(per_step).collect(), steps: 1.0 }.busiest()
     }
 }
@@ -233,10 +234,19 @@ impl Bench<'_> {
     /// Returns a cluster's usage at the fixed rate, and without load.
     async fn measure_work(&self, nodes: usize, seconds: u64) -> anyhow::Result<(Window, Window)> {
         let system = self.start(nodes, None).await?;
-        let (servers, starters) = (system.servers()?, &system.starters);
+        let (servers, starters, first) = (system.servers()?, &system.starters, self.vendor.steps());
+        let empty = Usage::read(&servers)?;
         self.at_fixed_rate(starters, drive::idle(WARM_UP_SECONDS)).await?;
-        let idle = self.observe(&servers, drive::idle(IDLE_SECONDS.min(seconds))).await?;
-        Ok((self.observe(&servers, self.at_fixed_rate(starters, drive::idle(seconds))).await?, idle))
+        let mut idle = self.observe(&servers, drive::idle(IDLE_SECONDS.min(seconds))).await?;
+        let mut busy = self.observe(&servers, self.at_fixed_rate(starters, drive::idle(seconds))).await?;
+        // Tables grow only at a flush, which a window may or may not contain. So all steps count, once they are there.
+        drive::idle(if nodes >= BASE { FLUSH_SECONDS } else { 0 }).await?;
+        let seconds = real(self.vendor.steps() - first) / busy.steps;
+        for (node, (flushed, empty)) in Usage::read(&servers)?.into_iter().zip(empty).enumerate() {
+            (busy.nodes[node].stored, idle.nodes[node].stored) =
+                ((flushed.stored - empty.stored) / seconds, 0.0);
+        }
+        Ok((busy, idle))
     }
 
     async fn compare_work(&mut self, sizes: &[usize]) -> anyhow::Result<()> {
@@ -355,7 +365,7 @@ mod tests {
     #[test]
     fn the_busiest_node_is_found_for_each_figure_after_its_own_idle_usage_is_subtracted() {
         let node = |seconds, stored| Usage { seconds, stored, ..Usage::default() };
-        let idle = Window { nodes: vec![node(6.0, 0.0), node(1.0, -50.0)], steps: 0.0 };
+        let idle = Window { nodes: vec![node(6.0, 0.0), node(1.0, 0.0)], steps: 0.0 };
         let busy = Window { nodes: vec![node(8.0, 40.0), node(5.0, 20.0)], steps: 2.0 };
         assert_eq!(busy.busiest_per_step(&idle), node(2.0, 20.0));
     }
