@@ -77,7 +77,6 @@ async fn a_cluster_grows_and_shrinks_without_losing_a_row() {
         .await;
     }
 
-    // The founder has deleted replicas, and must not found their shards again.
     cluster.stop(0).await;
     cluster.restart(0).await;
     until_settled(&cluster).await;
@@ -98,6 +97,20 @@ async fn a_cluster_grows_and_shrinks_without_losing_a_row() {
         matches!(&refused, Err(ChangeError::Refused(why)) if why.contains("too few replicas")),
         "{refused:?}"
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_founder_does_not_found_again_the_shards_that_it_has_deleted() {
+    let options = PlacementOptions { replicas: 1, ..Default::default() };
+    let mut cluster = Cluster::start_with(2, 6, Some(options)).await;
+    let moved = || (1..6).find(|shard| is_deleted(cluster.replica(0, *shard)));
+    until("the founder has deleted a replica", || moved().is_some()).await;
+    let shard = moved().unwrap();
+    cluster.stop(0).await;
+    cluster.restart(0).await;
+    let voters = conformance::raft(cluster.replica(0, shard))
+        .with_raft_state(|state| state.membership_state.effective().voter_ids().count());
+    assert_eq!(voters.await.unwrap(), 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
