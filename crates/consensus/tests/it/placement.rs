@@ -108,8 +108,8 @@ async fn a_founder_does_not_found_again_the_shards_that_it_has_deleted() {
     let shard = moved().unwrap();
     cluster.stop(0).await;
     cluster.restart(0).await;
-    let voters = conformance::raft(cluster.replica(0, shard))
-        .with_raft_state(|state| state.membership_state.effective().voter_ids().count());
+    let raft = conformance::raft(cluster.replica(0, shard));
+    let voters = raft.with_raft_state(|state| state.membership_state.effective().voter_ids().count());
     assert_eq!(voters.await.unwrap(), 0);
 }
 
