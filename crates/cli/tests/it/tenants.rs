@@ -154,8 +154,7 @@ async fn ten_thousand_calls_are_in_flight_with_little_memory_each() {
         calls.push(vendor.next().await);
     }
     let kib_per_call = memory_kib(&node).saturating_sub(before + 2 * sessions) / calls.len();
-    assert!(
-        kib_per_call <= 32,
-        "{kib_per_call} KiB for each call, beside {sessions} KiB for all their sessions"
-    );
+    println!("{kib_per_call} KiB for each call, beside {sessions} KiB for all their sessions");
+    // The manual says about 36. A future that is passed by value on the way doubles it.
+    assert!(kib_per_call <= 40);
 }
