@@ -47,12 +47,15 @@ case ${1:-} in
     deploy/dev/setup.sh peers
     previous=$(deploy/dev/previous.sh --release)
     build_optimized
-    growth() {
-      deploy/dev/isolated.sh "$programs/loadtest" scale --nodes 3,6,9,12 --seconds 15 --directory "$target" "$@"
-    }
+    growth() { deploy/dev/isolated.sh "$programs/loadtest" scale --nodes 3,6,9,12 --directory "$target" "$@"; }
     # The control misses the targets.
-    growth --program "$previous" --parts work,rate || true
-    growth
+    growth --program "$previous" --parts work --steps 80 --seconds 15 || true
+    status=0
+    # Among fewer sessions, chance decides which node stores most.
+    growth --parts work --steps 600 --seconds 60 || status=1
+    growth --parts rate,move --seconds 15 || status=1
+    growth --parts move --steps 250 || status=1
+    exit $status
     ;;
   ledger) ## Measures the ledger's share of a step, and a month's reports: PROGRAMS=a directory with finished ones.
     if [ -n "${PROGRAMS:-}" ]; then programs=$PROGRAMS; else build_optimized; fi
