@@ -2,7 +2,8 @@
 
 import { once } from "node:events";
 import { existsSync, readFileSync } from "node:fs";
-import { connect } from "node:net";
+import { connect, isIP } from "node:net";
+import { checkServerIdentity } from "node:tls";
 import {
   type ClientOptions,
   Client as Connection,
@@ -97,12 +98,15 @@ export class Connector {
 
   /** Opens a connection to a node. Connects when it is used. */
   open(url: string): Connection {
-    const secure = new URL(url).protocol === "https:";
-    return new Connection(
-      address(url),
-      secure ? credentials.createSsl(this.#ca) : credentials.createInsecure(),
-      OPTIONS,
-    );
+    const [target, host] = [address(url), bare(place(url).host)];
+    if (new URL(url).protocol !== "https:") return new Connection(target, credentials.createInsecure(), OPTIONS);
+    if (!isIP(host)) return new Connection(target, credentials.createSsl(this.#ca), OPTIONS);
+    // The library always sends a server name, and Node.js refuses an address as one. The certificate must have it.
+    const verified = credentials.createSsl(this.#ca, null, null, {
+      checkServerIdentity: (_, certificate) => checkServerIdentity(host, certificate),
+    });
+    const names = { "grpc.ssl_target_name_override": "address.invalid", "grpc.default_authority": target };
+    return new Connection(target, verified, { ...OPTIONS, ...names });
   }
 }
 
@@ -119,7 +123,7 @@ export async function reach(connection: Connection, url: string): Promise<void> 
 
 async function probe(url: string): Promise<void> {
   const { host, port } = place(url);
-  const socket = connect({ host: host.replace(/^\[|\]$/g, ""), port });
+  const socket = connect({ host: bare(host), port });
   try {
     await once(socket, "connect", { signal: AbortSignal.timeout(CONNECT_MS) });
   } catch (error) {
@@ -147,6 +151,11 @@ export function asCallError(code: status, name: string, details: string, retryAf
 export function address(url: string): string {
   const { host, port } = place(url);
   return `${host}:${port}`;
+}
+
+/** A host without the brackets that an IPv6 address has in a URL. */
+function bare(host: string): string {
+  return host.replace(/^\[|\]$/g, "");
 }
 
 function place(url: string): { host: string; port: number } {
