@@ -8,7 +8,8 @@ use std::{
 use crate::tidy::root;
 
 /// The crates that each crate may use. The diagram in docs/ARCHITECTURE.md is generated from this table and the next.
-const MAY_USE: [(&str, &[&str]); 41] = [
+const MAY_USE: [(&str, &[&str]); 42] = [
+    ("headroom", &[]),
     ("ids", &[]),
     ("offload", &[]),
     ("textfile", &[]),
@@ -26,17 +27,21 @@ const MAY_USE: [(&str, &[&str]); 41] = [
     ("import", &["workflow"]),
     ("storage", &["ids", "keyring", "machine", "proto", "record"]),
     ("secrets", &["keyring", "offload", "textfile"]),
-    ("providers", &["ids", "machine", "offload", "secrets"]),
-    ("tools", &["providers", "workflow"]),
+    ("providers", &["headroom", "ids", "machine", "offload", "secrets"]),
+    ("tools", &["headroom", "providers", "workflow"]),
     ("consensus", &["ids", "keyring", "machine", "offload", "proto", "record", "storage", "tls"]),
     ("shares", &["consensus", "geo", "ids", "machine", "mesh", "proto", "storage"]),
     ("memory", &["consensus", "ids", "machine", "redis-tier", "storage"]),
-    ("workers", &["consensus", "ids", "machine", "offload", "proto", "shares", "storage", "workflow"]),
+    (
+        "workers",
+        &["consensus", "headroom", "ids", "machine", "offload", "proto", "shares", "storage", "workflow"],
+    ),
     (
         "engine",
         &[
             "consensus",
             "evaluator",
+            "headroom",
             "ids",
             "machine",
             "memory",
@@ -53,9 +58,9 @@ const MAY_USE: [(&str, &[&str]); 41] = [
     ),
     ("api", &["ids", "machine", "sla", "workflow"]),
     ("auth", &["api", "ids", "textfile"]),
-    ("edge", &["api", "offload", "proto", "quic", "tls", "workflow"]),
+    ("edge", &["api", "headroom", "offload", "proto", "quic", "tls", "workflow"]),
     ("dashboard", &["api"]),
-    ("router", &["api", "edge", "ids", "machine", "offload", "proto", "sla", "tls"]),
+    ("router", &["api", "edge", "headroom", "ids", "machine", "offload", "proto", "sla", "tls"]),
     (
         "service",
         &[
@@ -64,6 +69,7 @@ const MAY_USE: [(&str, &[&str]); 41] = [
             "consensus",
             "engine",
             "evaluator",
+            "headroom",
             "ids",
             "keyring",
             "machine",
@@ -105,6 +111,7 @@ const MAY_USE: [(&str, &[&str]); 41] = [
             "api",
             "consensus",
             "edge",
+            "headroom",
             "ids",
             "machine",
             "proto",
@@ -128,6 +135,7 @@ const MAY_USE: [(&str, &[&str]); 41] = [
             "consensus",
             "dashboard",
             "edge",
+            "headroom",
             "ids",
             "machine",
             "mesh",
@@ -152,6 +160,7 @@ const MAY_USE: [(&str, &[&str]); 41] = [
             "engine",
             "evaluator",
             "gateway",
+            "headroom",
             "ids",
             "keyring",
             "machine",
