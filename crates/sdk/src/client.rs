@@ -359,7 +359,7 @@ async fn repeat<T, F: Future<Output = tonic::Result<T>>>(send: impl Fn() -> F) -
         let advice =
             status.metadata().get("retry-after").and_then(|seconds| seconds.to_str().ok()?.parse().ok());
         let delay = backoff.next().unwrap_or(BACKOFF_MAX).mul_f64(rand::random_range(0.5..1.0));
-        let pause = advice.map_or(delay, Duration::from_secs);
+        let pause = advice.map_or(delay, advised_pause);
         // An error of the transport has a source.
         let is_passing = status.code() == Code::Unavailable
             || advice.is_some()
@@ -373,9 +373,21 @@ async fn repeat<T, F: Future<Output = tonic::Result<T>>>(send: impl Fn() -> F) -
     }
 }
 
+/// Never sooner than a node has asked for, and not together with all others that it has refused.
+fn advised_pause(seconds: u32) -> Duration {
+    Duration::from_secs(seconds.into()).mul_f64(rand::random_range(1.0..1.5))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn refused_clients_come_back_at_different_times_and_none_too_soon() {
+        let pauses: Vec<_> = (0..100).map(|_| advised_pause(2).as_millis()).collect();
+        assert!(pauses.iter().all(|ms| (2_000..=3_000).contains(ms)), "{pauses:?}");
+        assert!(pauses.iter().any(|ms| *ms != pauses[0]));
+    }
 
     #[test]
     fn only_keys_that_are_made_up_get_the_latest_suffix() {

@@ -164,7 +164,7 @@ impl<Query: Serialize, Body: Serialize, Output: DeserializeOwned> Call<'_, Query
         Reply::read(self.response().await?).await
     }
 
-    /// Sends a request, and retries it while the node is unavailable. Only for idempotent requests.
+    /// Sends a request, and retries it while the node is unavailable or overloaded. Only for idempotent requests.
     pub(crate) async fn send_with_retries(&self) -> anyhow::Result<Reply<Output>> {
         let began = tokio::time::Instant::now();
         let mut has_warned = false;
@@ -180,6 +180,7 @@ impl<Query: Serialize, Body: Serialize, Output: DeserializeOwned> Call<'_, Query
                         Ok(response) => return Reply::read(response).await,
                         // No longer a `Problem`, for which callers may wait longer.
                         Err(problem) if is_unavailable => anyhow!("{problem}"),
+                        Err(problem) if overload_pause(&problem).is_some() => problem,
                         Err(problem) => return Err(problem),
                     }
                 }
@@ -191,7 +192,7 @@ impl<Query: Serialize, Body: Serialize, Output: DeserializeOwned> Call<'_, Query
             if began.elapsed() >= SILENCE && !std::mem::replace(&mut has_warned, true) {
                 warn(&format!("{error:#}; still trying"));
             }
-            tokio::time::sleep(RECONNECT_DELAY).await;
+            tokio::time::sleep(overload_pause(&error).unwrap_or(RECONNECT_DELAY)).await;
         }
     }
 
@@ -212,4 +213,10 @@ impl<Query: Serialize, Body: Serialize, Output: DeserializeOwned> Call<'_, Query
             tokio::time::sleep(pause).await;
         }
     }
+}
+
+/// How long to leave a node alone, if it has refused a request because it is overloaded.
+fn overload_pause(error: &anyhow::Error) -> Option<Duration> {
+    let problem: &Problem = error.downcast_ref()?;
+    problem.retry_after.filter(|_| problem.code == api::error::OVERLOADED.name)
 }

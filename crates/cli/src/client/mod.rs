@@ -211,7 +211,7 @@ pub(crate) fn random_key() -> String {
 pub(crate) struct Problem {
     pub(crate) code: String,
     detail: String,
-    /// When to repeat the request.
+    /// When to repeat the request: a little later than asked, so that refused clients do not return together.
     pub(crate) retry_after: Option<Duration>,
 }
 
@@ -235,7 +235,8 @@ pub(crate) async fn checked(response: Response) -> anyhow::Result<Response> {
     Err(Problem {
         code: if code.is_empty() { status.as_u16().to_string() } else { code },
         detail: if detail.is_empty() { status.to_string() } else { detail },
-        retry_after: retry_after.map(Duration::from_secs),
+        retry_after: retry_after
+            .map(|seconds: u32| Duration::from_secs(seconds.into()).mul_f64(rand::random_range(1.0..1.5))),
     }
     .into())
 }

@@ -285,7 +285,8 @@ class Retry {
       const name = String(metadata?.get("orchestra-code")[0] ?? status[code].toLowerCase());
       throw refusal(name, details || message || name);
     }
-    await pause(asked ? ms : ms * (0.5 + Math.random() / 2), this.#signal);
+    // Never sooner than asked, and not together with all others that were refused.
+    await pause(ms * ((asked ? 1 : 0.5) + Math.random() / 2), this.#signal);
     this.#pause = Math.min(ms * 2, PAUSE_MAX_MS);
   }
 }

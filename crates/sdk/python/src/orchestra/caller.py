@@ -239,5 +239,6 @@ class Caller:
         pause = max(pause, asked)
         if error.code() not in _RETRYABLE or time.monotonic() + pause > until:
             raise Error(code, error.details() or code) from None
-        await asyncio.sleep(pause * random.uniform(0.5, 1) if asked == 0 else pause)
+        # Never sooner than asked, and not together with all others that were refused.
+        await asyncio.sleep(pause * (random.uniform(1, 1.5) if asked else random.uniform(0.5, 1)))
         return min(pause * 2, _PAUSE_MAX)
