@@ -63,7 +63,7 @@ codes! {
     CONFLICT = "conflict", 409, "The current state of the cluster does not allow this. The detail says why.";
     SIGNALS_FULL = "signals_full", 429, "Too many signals are queued that no step has received yet.";
     TOO_LARGE = "too_large", 413, "A value is larger than its limit. The detail names both.";
-    OVERLOADED = "overloaded", 429, "Too many requests are waiting. Retry after `Retry-After` seconds.";
+    OVERLOADED = "overloaded", 429, "The node has more work than it can do, or too many requests are waiting. Retry after `Retry-After` seconds.";
     CAPACITY_EXCEEDED = "capacity_exceeded", 429, "A limit in `[capacity]` of the configuration is reached. The detail names it. Retry after `Retry-After` seconds, if that is given.";
     QUOTA_EXCEEDED = "quota_exceeded", 429, "The tenant has reached one of its quotas. The detail names it, its use and when it has room again. Retry after `Retry-After` seconds, if that is given.";
     TENANT_SUSPENDED = "tenant_suspended", 403, "An administrator has suspended or deleted the tenant. The detail says when, and what it may still do.";

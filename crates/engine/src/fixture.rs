@@ -64,6 +64,7 @@ impl Fixture {
             sweep: Duration::MAX,
             files: Arc::default(),
             admission: Arc::default(),
+            backlog: Arc::default(),
             tenants: Arc::default(),
             tools: Arc::default(),
         };

@@ -16,9 +16,10 @@ use machine::{
     SessionRow, StepRow, StepStatus, Work,
 };
 use parking_lot::Mutex;
-use tokio::{runtime::Handle, sync::SemaphorePermit};
+use tokio::{runtime::Handle, sync::SemaphorePermit, time::Instant};
 
 use crate::{
+    backlog::Runnable,
     bill::{self, Bill},
     evaluation::Evaluation,
     guard::Inherited,
@@ -93,6 +94,16 @@ impl Job {
             slot: OnceLock::new(),
             arguments: OnceLock::new(),
         }
+    }
+
+    /// Counts the job in the node's backlog.
+    pub(crate) fn runnable(&self) -> Runnable<'_> {
+        let session = self.work.session;
+        let tenant = || {
+            let row = self.context.group.latest().session(session);
+            row.map_or_else(Arc::default, |row| row.tenant.as_str().into())
+        };
+        self.context.services.backlog.runnable(session, tenant)
     }
 
     /// Whether the step certainly no longer needs this work.
@@ -247,6 +258,7 @@ impl Job {
             report,
         };
         loop {
+            let proposed_at = Instant::now();
             let proposed = self.context.group.propose_here(Command::ResolveStep(resolve.clone()));
             let proposed = if resolve.report.is_some() {
                 bill::follow(&self.bill, proposed).await
@@ -273,6 +285,7 @@ impl Job {
                     return Some(false);
                 }
                 Ok(_) => {
+                    self.context.services.backlog.committed(proposed_at.elapsed());
                     // Its further turns and attempts did not run at any earlier leader.
                     self.context.inherited.lock().remove(&(self.work.session, self.work.step));
                     return Some(true);

@@ -15,6 +15,7 @@
 //! - **Not here:** HTTP handlers, regions.
 
 mod admission;
+mod backlog;
 mod bill;
 mod cache;
 mod catalog;
@@ -46,6 +47,7 @@ pub mod values;
 mod work;
 
 pub use admission::{MemoryCall, MemoryReply, Place, Room, StepAdmission, StepGate};
+pub use backlog::{Admitted, Backlog, Overloaded, TimeLimit};
 pub use cache::{CachePolicy, RoleCachePolicy};
 pub use embedder::TenantEmbedder;
 pub use engines::Engines;

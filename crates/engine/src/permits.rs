@@ -17,6 +17,8 @@ use ids::{SessionId, StepId};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 
+use crate::backlog::Runnable;
+
 /// Maximum number of jobs per shard that compute or propose at a time. More wait.
 const CONCURRENCY: usize = 512;
 /// Room in a line beyond the calls that the providers take at a time: for the next ones, and for those that the cache
@@ -50,6 +52,7 @@ pub(crate) struct Permits {
 pub(crate) struct Permit<'a> {
     permits: &'a Permits,
     held: Option<SemaphorePermit<'a>>,
+    runnable: Option<Runnable<'a>>,
 }
 
 /// A permit that was added for a wait, until it is dropped.
@@ -80,7 +83,7 @@ impl Permits {
                 self.surplus.try_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1));
             match held {
                 Some(held) if repaid.is_ok() => held.forget(),
-                held => return Permit { permits: self, held },
+                held => return Permit { permits: self, held, runnable: None },
             }
         }
     }
@@ -103,12 +106,25 @@ impl Permits {
     }
 }
 
-impl Permit<'_> {
+impl<'a> Permit<'a> {
+    /// Counts the job as runnable for as long as it has or awaits the permit.
+    pub(crate) fn counting(self, runnable: Runnable<'a>) -> Self {
+        Self { runnable: Some(runnable), ..self }
+    }
+
+    fn set_waiting(&mut self, is_waiting: bool) {
+        if let Some(runnable) = &mut self.runnable {
+            runnable.set_waiting(is_waiting);
+        }
+    }
+
     /// Lets another job run during a wait. That is pinned by the caller, or the job would need its space twice.
     pub(crate) async fn released<T>(&mut self, wait: Pin<&mut impl Future<Output = T>>) -> T {
         self.held = None;
+        self.set_waiting(true);
         let result = wait.await;
-        *self = self.permits.acquire().await;
+        self.set_waiting(false);
+        self.held = self.permits.acquire().await.held;
         result
     }
 

@@ -8,7 +8,7 @@ use providers::Router;
 use workers::Workers;
 use workflow::SpecCache;
 
-use crate::{CachePolicy, CallRecorder, FileLimit, Guard, StepAdmission, TenantAccounts};
+use crate::{Backlog, CachePolicy, CallRecorder, FileLimit, Guard, StepAdmission, TenantAccounts};
 
 /// Services that all engines of a node share.
 #[derive(Clone)]
@@ -43,6 +43,8 @@ pub struct Services {
     pub files: Arc<FileLimit>,
     /// Admits the children and the records that steps add.
     pub admission: Arc<StepAdmission>,
+    /// The work that waits for this node, by which starts are admitted.
+    pub backlog: Arc<Backlog>,
     /// The calls under way of the tenants that have a budget.
     pub tenants: Arc<TenantAccounts>,
     /// Sends HTTP requests and calls MCP servers, and has the allow-lists of tenants.

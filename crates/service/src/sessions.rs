@@ -21,7 +21,7 @@ use crate::{
     session_store::SessionStore,
     shards::Shards,
     skipping::TimeSkips,
-    starts::{Gate, Starts, Turns},
+    starts::{Gate, Overload, Starts, Turns},
     steering::Steering,
     streams::Streams,
     waits::WaitLimit,
@@ -39,6 +39,8 @@ pub struct Options {
     pub stopping: watch::Receiver<bool>,
     /// Counts the sessions that are started through this node.
     pub started: Counter,
+    /// Counts the starts that this node refuses because it is overloaded.
+    pub refused: Counter,
     /// Admits new sessions within the quotas of their tenants.
     pub quotas: Arc<Quotas>,
     /// The numbers of the regions that a tenant is kept within, by tenant.
@@ -182,7 +184,13 @@ fn starts(
         started: options.started.clone(),
     });
     services.admission.install(&gate);
+    let overload = Overload { backlog: Arc::clone(&services.backlog), refused: options.refused.clone() };
+    let for_peers = overload.clone();
+    store.shards.node().set_command_gate(move |group, command| {
+        for_peers.admit_command(group, command).map(|admitted| Box::new(admitted) as Box<dyn Send>)
+    });
     Starts {
+        overload,
         names,
         shards: store.shards.clone(),
         store: store.clone(),

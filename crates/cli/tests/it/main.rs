@@ -61,6 +61,7 @@ mod metrics_reference;
 mod names;
 mod node_removal;
 mod operators;
+mod overload;
 mod ownership;
 mod partial_backup;
 mod partial_reads;

@@ -86,8 +86,8 @@ pub enum ProposeError {
         /// The leader, if known.
         leader: Option<NodeId>,
     },
-    /// The shard's queue is full; the command was not proposed.
-    #[error("too many commands are queued for this shard")]
+    /// The shard's queue is full, or its leader admits no start; the command was not proposed.
+    #[error("the node has more work than it can do; retry in {} s", .retry_after_ms.div_ceil(1_000))]
     Overloaded {
         /// When to retry, in milliseconds.
         retry_after_ms: u64,

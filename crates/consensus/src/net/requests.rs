@@ -111,7 +111,10 @@ impl Service {
                     Err(_) => stopped(),
                 }
             }
-            request::Body::Propose(command) => propose(&group, &command, false).await?,
+            request::Body::Propose(command) => propose(self, &group, &command, false).await?,
+            request::Body::ProposeRemotely(command) => {
+                Box::pin(propose(self, &group, &command, true)).await?
+            }
             request::Body::ReadIndex(_) => match group.read_index().await {
                 Ok(index) => {
                     group.commits().expedite(index);
@@ -159,8 +162,18 @@ fn changed(result: Result<(), ChangeError>) -> response::Body {
 }
 
 /// Proposes the command of another node. One without a replica also needs the position of this one.
-async fn propose(group: &Group, command: &Bytes, needs_position: bool) -> io::Result<response::Body> {
+async fn propose(
+    service: &Service,
+    group: &Group,
+    command: &Bytes,
+    needs_position: bool,
+) -> io::Result<response::Body> {
     let command = record::decode_command(command).map_err(records::invalid)?;
+    let gate = service.command_gate.read().clone();
+    let _admitted = match gate.map(|gate| gate(group, &command)).transpose() {
+        Ok(admitted) => admitted,
+        Err(error) => return Ok(propose_problem(&error)),
+    };
     // The chunks of all nodes share the leader's window.
     let is_chunk = matches!(command, machine::Command::PutChunk(_));
     let _turn = if is_chunk && group.leads() { group.chunk_turn().await.ok() } else { None };
@@ -184,7 +197,6 @@ async fn propose(group: &Group, command: &Bytes, needs_position: bool) -> io::Re
 /// Handles the requests of nodes without a replica, and those of the planner.
 async fn handle_for_placement(group: &Group, body: request::Body) -> io::Result<response::Body> {
     let response = match body {
-        request::Body::ProposeRemotely(command) => Some(propose(group, &command, true).await?),
         request::Body::LinearizeRemotely(_) => {
             let is_current = group.leads() && group.linearize().await.is_ok();
             group.position().filter(|_| is_current).map(response::Body::Position)

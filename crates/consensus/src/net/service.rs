@@ -13,6 +13,7 @@ use std::{
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, future::BoxFuture, stream};
 use ids::{NodeId, ShardId};
+use machine::Command;
 use parking_lot::RwLock;
 use proto::peer::{
     self, AppendRequest, AppendResponse, Requests, Response, Responses, SnapshotPart,
@@ -29,7 +30,7 @@ use super::{
     starts::Accepted, wire,
 };
 use crate::{
-    ClusterClock, Group, Groups, Layout, Member, Observer,
+    ClusterClock, Group, Groups, Layout, Member, Observer, ProposeError,
     group::members,
     groups::CATALOG,
     node::{join, roster},
@@ -44,6 +45,10 @@ const ADMIT_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Handles the requests that the layer above sends with [`crate::Peers::ask`].
 pub(crate) type RequestHandler = Arc<dyn Fn(Bytes) -> BoxFuture<'static, Bytes> + Send + Sync>;
+
+/// See [`crate::Node::set_command_gate`].
+pub(crate) type CommandGate =
+    Arc<dyn Fn(&Group, &Command) -> Result<Box<dyn Send>, ProposeError> + Send + Sync>;
 
 /// The server side of the peer protocol.
 pub(crate) struct Service {
@@ -63,6 +68,7 @@ pub(crate) struct Service {
     /// Why writes are stopped, if they are.
     pub(crate) stopped: watch::Receiver<Option<String>>,
     pub(crate) request_handler: RwLock<Option<RequestHandler>>,
+    pub(crate) command_gate: RwLock<Option<CommandGate>>,
     pub(crate) starts: Starts,
     /// See [`roster`].
     pub(crate) roster: RwLock<Vec<String>>,

@@ -9,11 +9,12 @@ use std::{
 use bytes::Bytes;
 use futures_util::future::join_all;
 use ids::{NodeId, ShardId};
+use machine::Command;
 use prost::Message as _;
 use proto::peer::{Answer, Empty, Question, answer, question, request, response};
 
 use crate::{
-    Group, Leadership, ScrubReport,
+    Group, Leadership, Node, ProposeError, ScrubReport,
     group::consistency,
     net::{Links, Service},
 };
@@ -122,6 +123,17 @@ impl Peers {
             Ok(response::Body::Problem(_)) => Err(AskError::NotSent),
             Ok(_) | Err(_) => Err(AskError::NoResponse),
         }
+    }
+}
+
+impl Node {
+    /// Sets what admits the commands that other nodes propose through this one. Its result is kept until the command
+    /// has an outcome.
+    pub fn set_command_gate(
+        &self,
+        gate: impl Fn(&Group, &Command) -> Result<Box<dyn Send>, ProposeError> + Send + Sync + 'static,
+    ) {
+        *self.service.command_gate.write() = Some(Arc::new(gate));
     }
 }
 

@@ -113,6 +113,7 @@ impl Node {
             resigning: AtomicBool::new(false),
             stopped: stopped.clone(),
             request_handler: RwLock::default(),
+            command_gate: RwLock::default(),
             starts: Starts::open(options.path.join("met")),
             roster: RwLock::default(),
             tls: options.tls.clone(),

@@ -83,6 +83,7 @@ pub(super) fn gateway(
         wait_limit: wait_limit.clone(),
         stopping: stopping.clone(),
         started: metrics.sessions_started.clone(),
+        refused: metrics.starts_refused.clone(),
         quotas: Arc::clone(&quotas),
     };
     let sessions = Arc::new(Sessions::new(
@@ -291,6 +292,7 @@ pub(super) async fn services(
         sweep,
         files,
         admission: Arc::default(),
+        backlog: Arc::default(),
         tenants: Arc::default(),
         tools,
     })

@@ -1,20 +1,27 @@
-//! Whether there is room for a new session: the quotas of its tenant, the capacity of the node, and its budget.
+//! Whether there is room for a new session: the node's load and capacity, its tenant's quotas, and its budget.
 
 use api::{ApiError, Result};
-use machine::{Definition, Durability, OnExceeded, SessionLimits};
+use engine::Admitted;
+use machine::{Definition, Durability, OnExceeded, SessionLimits, StartSession};
 
 use super::{Start, Starts};
-use crate::{names::KeyHome, quotas::Reservation};
+use crate::{errors, names::KeyHome, quotas::Reservation};
 
 impl Starts {
     /// Reserves room for the session of a start. A repeated start needs none, as its session exists.
     pub(super) async fn admit_start(
         &self,
-        tenant: &str,
         (start, home): (&Start, Option<KeyHome>),
-        durability: Durability,
-    ) -> Result<Option<Reservation>> {
-        match self.admit(tenant, durability).await {
+        prepared: &StartSession,
+        definition: &Definition,
+    ) -> Result<Option<(Option<Admitted>, Reservation)>> {
+        let (tenant, group) = (&prepared.tenant, self.shards.group(prepared.session.shard())?);
+        // First, as it costs least, and a quota may ask other nodes.
+        let room = match self.overload.admit(group, prepared, Some(definition)) {
+            Ok(admitted) => self.admit(tenant, prepared.durability).await.map(|room| (admitted, room)),
+            Err(overloaded) => Err(errors::propose(overloaded)),
+        };
+        match room {
             Err(refused) if !self.is_retry(tenant, start, home)? => Err(refused),
             admitted => Ok(admitted.ok()),
         }

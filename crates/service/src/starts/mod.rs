@@ -12,6 +12,7 @@ mod ended;
 mod fingerprint;
 mod gate;
 mod idempotency;
+mod overload;
 mod region;
 mod response;
 mod shard_choice;
@@ -32,7 +33,12 @@ use offload::offload;
 use prometheus_client::metrics::counter::Counter;
 use tokio::sync::watch;
 
-pub(crate) use self::{admission::check_budget, gate::Gate, turns::Turns};
+pub(crate) use self::{
+    admission::check_budget,
+    gate::Gate,
+    overload::{Overload, SLOT_KEY_PREFIX},
+    turns::Turns,
+};
 pub use self::{
     begin::{Begin, BeginFields},
     types::{Start, Started},
@@ -58,6 +64,7 @@ pub struct Starts {
     pub(crate) store: SessionStore,
     pub(crate) workflows: Arc<Workflows>,
     pub(crate) capacity: Arc<Capacity>,
+    pub(crate) overload: Overload,
     pub(crate) quotas: Arc<Quotas>,
     pub(crate) large_values: LargeValues,
     /// Counts the sessions that are started through this node.
@@ -159,7 +166,7 @@ impl Starts {
         check_size("the input", prepared.input.len())?;
         let (durability, admission) = (prepared.durability, &prepared.admission);
         let may_queue = admission.lock.is_some() || admission.not_before.is_some() || admission.delay_ms > 0;
-        let (reservation, refusal) = match self.admit_start(tenant, (start, home), durability).await {
+        let (reservation, refusal) = match self.admit_start((start, home), &prepared, &definition).await {
             Ok(reservation) => (reservation, None),
             Err(refusal) => (None, Some(refusal)),
         };

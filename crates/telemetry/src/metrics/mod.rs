@@ -98,6 +98,8 @@ pub struct Metrics {
     pub call_seconds: Histogram,
     /// Sessions created through this node.
     pub sessions_started: Counter,
+    /// Starts that this node has refused as their shard's overloaded leader.
+    pub starts_refused: Counter,
     /// Sessions whose end this node has applied.
     pub sessions_ended: Counter,
     pub(crate) commits: Commits,
@@ -138,6 +140,7 @@ impl Metrics {
             calls: Family::default(),
             call_seconds: Histogram::new(RESPONSE_SECONDS),
             sessions_started: Counter::default(),
+            starts_refused: Counter::default(),
             sessions_ended: Counter::default(),
             commits: Commits::new(),
             model_calls: ModelCalls::new(),
@@ -176,16 +179,7 @@ impl Metrics {
             Unit::Seconds,
             m.call_seconds.clone(),
         );
-        registry.register(
-            "sessions_started",
-            "Sessions created through this node",
-            m.sessions_started.clone(),
-        );
-        registry.register(
-            "sessions_ended",
-            "Sessions whose end this node has applied",
-            m.sessions_ended.clone(),
-        );
+        m.register_sessions(&mut registry);
         registry.register_with_unit(
             "entry_commit_duration",
             "Time from the proposal of an entry until it is applied, on the leader of the shard",
@@ -231,6 +225,24 @@ impl Metrics {
             m.provider_open.clone(),
         );
         Self { registry, ..metrics }
+    }
+
+    fn register_sessions(&self, registry: &mut Registry) {
+        registry.register(
+            "sessions_started",
+            "Sessions created through this node",
+            self.sessions_started.clone(),
+        );
+        registry.register(
+            "starts_refused",
+            "Starts refused as this node is overloaded",
+            self.starts_refused.clone(),
+        );
+        registry.register(
+            "sessions_ended",
+            "Sessions whose end this node has applied",
+            self.sessions_ended.clone(),
+        );
     }
 
     /// How often the cache of model answers has been used.

@@ -209,7 +209,7 @@ impl Error {
 
 /// Whether an error says nothing about the request, which another node or a later attempt may carry out.
 pub(super) fn is_of_transport(error: &ApiError) -> bool {
-    matches!(error.code.status, 421 | 500..)
+    matches!(error.code.status, 421 | 500..) || error.code == error::OVERLOADED
 }
 
 impl From<ApiError> for Error {
