@@ -14,12 +14,14 @@
 //! Two rules keep callers from waiting in a circle. The holder of a lease gets more of the same use by growing it,
 //! never by waiting for a second one. And it waits only for uses that come later in [`Use`].
 
+mod intake;
 mod ledger;
 mod limit;
 mod pool;
 #[cfg(test)]
 mod tests;
 
+pub use intake::Intake;
 pub use ledger::{Usage, Use};
 pub use limit::{machine_bytes, size_for};
-pub use pool::{FREE_BYTES, Headroom, Lease, Pool, pool};
+pub use pool::{FREE_BYTES, Headroom, Lease, Pool, pool, scaled};

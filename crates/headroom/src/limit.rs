@@ -6,8 +6,10 @@ use procfs::{Current as _, Meminfo};
 
 /// Assumed if the system does not tell.
 const UNKNOWN_BYTES: u64 = 1 << 30;
+/// Headroom from which caches and buffers have their full size.
+pub(crate) const AMPLE_SIZE: u64 = 1 << 30;
 /// Unless a limit is configured, the process may share its machine, and plans for no more than this.
-const PLANNED_BYTES_MAX: u64 = 4 << 30;
+const PLANNED_BYTES_MAX: u64 = 4 * AMPLE_SIZE;
 const SIZE_MIN: u64 = 32 << 20;
 
 /// The memory of the machine, or the lowest limit of the process's control groups if that is less.

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 
 use crate::{
     ledger::{Claim, Ledger, Usage, Use},
-    limit::size_for,
+    limit::{AMPLE_SIZE, size_for},
 };
 
 /// Memory of a lease that does not count, so that large work cannot keep small work out.
@@ -23,6 +23,12 @@ static PROCESS: LazyLock<Headroom> = LazyLock::new(|| Headroom::new(size_for(Non
 #[must_use]
 pub fn pool(of: Use) -> Pool {
     PROCESS.pool(of)
+}
+
+/// The size of a cache or buffer of this process, which is `full` if it has 4 GiB or more.
+#[must_use]
+pub fn scaled(full: u64) -> u64 {
+    PROCESS.scaled(full)
 }
 
 /// The memory for all uses.
@@ -76,6 +82,12 @@ impl Headroom {
     #[must_use]
     pub fn size(&self) -> usize {
         self.0.lock().size()
+    }
+
+    /// The part of a full size that is in proportion to it, but at least an eighth.
+    pub(crate) fn scaled(&self, full: u64) -> u64 {
+        let eighths = (self.size() as u64).div_ceil(AMPLE_SIZE / 8).clamp(1, 8);
+        full.saturating_mul(eighths).div_ceil(8)
     }
 
     /// Its pool for a use.

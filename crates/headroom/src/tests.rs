@@ -75,6 +75,14 @@ fn the_lowest_limit_of_a_group_and_those_above_it_applies() {
     assert_eq!(group_limit(root.path(), "0::/\n"), None);
 }
 
+#[test]
+fn caches_shrink_with_the_headroom() {
+    assert_eq!(
+        [32, 250, 512, 1_024, 8_192].map(|size| Headroom::new(size * MIB).scaled(64)),
+        [8, 16, 32, 64, 64]
+    );
+}
+
 proptest! {
     #[test]
     fn holders_that_want_more_all_end_and_only_one_exceeds_the_limit(

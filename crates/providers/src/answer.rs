@@ -25,6 +25,13 @@ const VENDOR_DATA_BYTES_MAX: usize = limits::TURN_BYTES_MAX;
 /// Maximum size of the items that a stream repeats when they are done, in bytes.
 const ITEMS_BYTES_MAX: usize = 8 << 20;
 
+/// Maximum size of the reasoning of an answer, in bytes.
+const REASONING_BYTES_MAX: usize = 8 << 20;
+/// Bytes that a stream may have apart from what the model writes: keep-alives, and events that repeat others.
+const OVERHEAD_BYTES_MAX: usize = 32 << 20;
+/// Further bytes that it may have for each one that the model writes, because every token may have an event.
+const FRAMING_BYTES_MAX: usize = 256;
+
 /// Why a model stopped. Only [`FinishReason::Stop`] means a complete answer, and [`FinishReason::ToolCalls`]
 /// if tools were offered.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -155,6 +162,26 @@ impl Answer {
         let parts = self.parts.len() * size_of::<Part>();
         self.text.len() + self.refusal.len() + calls + parts > ANSWER_BYTES_MAX
             || self.items_bytes > ITEMS_BYTES_MAX
+    }
+
+    /// Ends a stream that would otherwise never end, of which this many bytes have arrived.
+    pub(crate) fn check_stream(&self, received: usize) -> Result<(), CallError> {
+        let message = if self.reasoning_bytes > REASONING_BYTES_MAX {
+            format!(
+                "the model's reasoning is longer than {REASONING_BYTES_MAX} bytes: set the step's max_tokens"
+            )
+        } else if received > OVERHEAD_BYTES_MAX + FRAMING_BYTES_MAX.saturating_mul(self.billed_bytes()) {
+            format!("the vendor has sent more than {OVERHEAD_BYTES_MAX} bytes that are no part of an answer")
+        } else {
+            return Ok(());
+        };
+        Err(CallError::permanent("answer_too_large", message))
+    }
+
+    /// About how much of it is in memory, here or with the receiver of its deltas.
+    pub(crate) fn held_bytes(&self) -> usize {
+        let written = self.billed_bytes() - self.reasoning_bytes.saturating_sub(ANSWER_BYTES_MAX);
+        written + self.items_bytes + self.vendor_data_bytes.min(VENDOR_DATA_BYTES_MAX)
     }
 
     pub(crate) fn has_text(&self) -> bool {

@@ -7,42 +7,72 @@
 //! There are two differences. Invalid UTF-8 is an error, because replacing it would silently change an
 //! answer. And the last event of a stream does not need an empty line after it, which some vendors omit.
 
-/// Maximum size of an event, in bytes. Larger ones are rejected before they are buffered.
+/// Maximum size of an event by default, in bytes. Larger ones are rejected before they are buffered.
 const EVENT_BYTES_MAX: usize = 8 << 20;
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
 /// An event.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct Event {
+pub struct Event {
     /// Its `event` field; empty for none.
-    pub(crate) name: String,
+    pub name: String,
     /// Its `data` lines.
-    pub(crate) data: String,
+    pub data: String,
 }
 
 /// Why a stream cannot be read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum StreamError {
+pub enum StreamError {
+    /// It has invalid bytes.
     #[error("the stream is not UTF-8")]
     NotUtf8,
-    #[error("a stream event exceeds {EVENT_BYTES_MAX} bytes")]
-    TooLong,
+    /// An event exceeds this size.
+    #[error("a stream event exceeds {0} bytes")]
+    TooLong(usize),
 }
 
 /// Parses events from the chunks of a stream.
 #[derive(Debug, Default)]
-pub(crate) struct EventParser {
+pub struct EventParser {
+    /// Replaces [`EVENT_BYTES_MAX`].
+    bytes_max: Option<usize>,
     /// A line that has not ended yet.
     line: Vec<u8>,
     is_after_cr: bool,
     has_started: bool,
     event: Event,
     has_data: bool,
+    /// The `id` of the event that has not ended yet.
+    id: Option<String>,
+    /// The last `id` of an event that has ended.
+    last_id: Option<String>,
+    retry_ms: Option<u64>,
 }
 
 impl EventParser {
+    /// One with another maximum size of an event.
+    #[must_use]
+    pub fn with_limit(bytes_max: usize) -> Self {
+        Self { bytes_max: Some(bytes_max), ..Self::default() }
+    }
+
+    /// The size of the event that has not ended yet.
+    #[must_use]
+    pub fn buffered(&self) -> usize {
+        self.line.len() + self.event.data.len()
+    }
+
+    /// The latest `id` and `retry` since this was last asked.
+    pub fn take_resumption(&mut self) -> (Option<String>, Option<u64>) {
+        (self.last_id.take(), self.retry_ms.take())
+    }
+
     /// Parses the next chunk. Returns the events that it completes.
-    pub(crate) fn push(&mut self, mut piece: &[u8]) -> Result<Vec<Event>, StreamError> {
+    ///
+    /// # Errors
+    ///
+    /// The stream cannot be read any further.
+    pub fn push(&mut self, mut piece: &[u8]) -> Result<Vec<Event>, StreamError> {
         let mut completed = Vec::new();
         if !piece.is_empty() && std::mem::take(&mut self.is_after_cr) {
             piece = piece.strip_prefix(b"\n").unwrap_or(piece);
@@ -71,8 +101,9 @@ impl EventParser {
     }
 
     fn buffer(&mut self, bytes: &[u8]) -> Result<(), StreamError> {
-        if self.line.len() + self.event.data.len() + bytes.len() > EVENT_BYTES_MAX {
-            return Err(StreamError::TooLong);
+        let bytes_max = self.bytes_max.unwrap_or(EVENT_BYTES_MAX);
+        if self.buffered() + bytes.len() > bytes_max {
+            return Err(StreamError::TooLong(bytes_max));
         }
         self.line.extend_from_slice(bytes);
         Ok(())
@@ -98,7 +129,9 @@ impl EventParser {
                 }
                 self.event.data.push_str(value);
             }
-            // Comments, `id` and `retry`.
+            "id" if !value.contains('\0') => self.id = Some(value.to_owned()),
+            "retry" => self.retry_ms = value.parse().ok().or(self.retry_ms),
+            // Comments and unknown fields.
             _ => {}
         }
         Ok(None)
@@ -106,6 +139,7 @@ impl EventParser {
 
     /// Takes the current event, unless it has no data.
     fn take(&mut self) -> Option<Event> {
+        self.last_id = self.id.take().or_else(|| self.last_id.take());
         let event = std::mem::take(&mut self.event);
         std::mem::take(&mut self.has_data).then_some(event)
     }
@@ -186,10 +220,17 @@ mod tests {
         let mut events = EventParser::default();
         let piece = vec![b'x'; 1 << 20];
         let refused = (0..=8).find_map(|_| events.push(&piece).err());
-        assert_eq!(refused, Some(StreamError::TooLong));
+        assert_eq!(refused, Some(StreamError::TooLong(EVENT_BYTES_MAX)));
         let mut events = EventParser::default();
         let line = [b"data: ".as_slice(), &piece, b"\n"].concat();
         let refused = (0..=8).find_map(|_| events.push(&line).err());
-        assert_eq!(refused, Some(StreamError::TooLong), "in many lines");
+        assert_eq!(refused, Some(StreamError::TooLong(EVENT_BYTES_MAX)), "in many lines");
+    }
+
+    #[test]
+    fn a_stream_is_resumed_after_the_last_event_that_has_ended() {
+        let mut events = EventParser::default();
+        events.push(b"id: 1\nretry: 50\ndata:\n\nid: 2\ndata: half").unwrap();
+        assert_eq!(events.take_resumption(), (Some("1".to_owned()), Some(50)));
     }
 }

@@ -4,6 +4,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use headroom::Intake;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -18,7 +19,7 @@ use crate::{
 pub struct Caller<'a> {
     /// Tenants take turns at a provider whose slots are all taken.
     pub tenant: &'a str,
-    /// How long the calls of all providers may take together. The wait for a slot does not count.
+    /// How long the calls of all providers may take together. Waits for a slot or for memory do not count.
     pub timeout: Option<Duration>,
     /// Is told when the request begins to wait for a slot, and when it has one.
     pub on_wait: Option<&'a (dyn Fn(bool) + Sync)>,
@@ -28,6 +29,8 @@ pub struct Caller<'a> {
     pub needs_price: bool,
     /// Decides about each call, and learns what it uses.
     pub supervisor: Option<&'a dyn Supervisor>,
+    /// The memory of the answer.
+    pub intake: Option<&'a Intake>,
 }
 
 impl std::fmt::Debug for Caller<'_> {
@@ -89,8 +92,13 @@ impl Gate {
             Ok(admitted) => admitted,
             Err(refused) => return (Err(refused), None),
         };
-        let started = Instant::now();
-        let result = match before(caller.timeout.map(|left| started + left), call).await {
+        let waited = || caller.intake.map_or(Duration::ZERO, Intake::waited);
+        let (started, waited_before) = (Instant::now(), waited());
+        let result = match caller.intake.zip(caller.timeout) {
+            Some((intake, left)) => intake.within(left, call).await,
+            None => before(caller.timeout.map(|left| started + left), call).await,
+        };
+        let result = match result {
             // Neither shows anything about the provider.
             Some(Err(error)) if error.is_timeout() || error.code == crate::SECRET_STORE_UNAVAILABLE => {
                 Err(error)
@@ -99,7 +107,7 @@ impl Gate {
             // The tenant chose this limit. The provider has limits of its own, which tell whether it hangs.
             None => Err(timeout(false)),
         };
-        (result, Some(started.elapsed()))
+        (result, Some(started.elapsed().saturating_sub(waited().saturating_sub(waited_before))))
     }
 
     /// Makes a call for vectors. Both the slot and the answer must come before the deadline, which the node has set.

@@ -13,6 +13,7 @@ mod request;
 use std::time::Duration;
 
 use base64::Engine as _;
+use headroom::Intake;
 use reqwest::{Client, Response, Url};
 use serde_json::{Map, Value};
 use tokio::time::{Instant, timeout_at};
@@ -33,6 +34,9 @@ const ERROR_CHARS_MAX: usize = 500;
 const ERROR_BYTES_MAX: usize = 64 << 10;
 /// Maximum size of an answer that is not streamed, or of one line of a streamed one, in bytes.
 const BODY_BYTES_MAX: usize = 8 << 20;
+/// An answer takes memory in steps of this size, in bytes. Below it, nothing counts, so an ordinary answer never waits
+/// behind downloads. The provider's slots limit how many there are.
+const MEMORY_STEP_BYTES: usize = 256 << 10;
 /// Timeout for the end of the stream, once the vendor has sent the finish reason and the usage.
 const END_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for the usage, once the vendor has sent the finish reason.
@@ -75,6 +79,15 @@ pub struct HttpProvider {
     settings: Settings,
     /// See [`Provider::endpoint`].
     endpoint: String,
+}
+
+/// Where an answer goes while it arrives, and until when.
+#[derive(Clone, Copy)]
+struct Reader<'a> {
+    /// When an answer that has begun is broken off.
+    limit: Option<Instant>,
+    on_delta: Option<DeltaSink<'a>>,
+    intake: Option<&'a Intake>,
 }
 
 /// Why there is no answer, and what the vendor said if another form of the request may be accepted.
@@ -161,14 +174,16 @@ impl HttpProvider {
         request: &Request,
         timeout: Option<Duration>,
         on_delta: Option<DeltaSink<'_>>,
+        intake: Option<&Intake>,
     ) -> Result<Completion, CallError> {
         let limit = timeout.map(|timeout| Instant::now() + (timeout - TIMEOUT_MARGIN.min(timeout / 10)));
+        let reader = Reader { limit, on_delta, intake };
         self.check_files(request)?;
         let target = self.target(request);
         let mut dialect = self.dialects.find(request);
         let (mut last_change, mut is_lasting) = (None, true);
         let result = loop {
-            let Rejected { error, refusal } = match self.ask(request, dialect, limit, on_delta).await {
+            let Rejected { error, refusal } = match self.ask(request, dialect, reader).await {
                 Ok(completion) => break Ok(self.without_keys(completion)),
                 Err(rejected) => rejected,
             };
@@ -209,10 +224,9 @@ impl HttpProvider {
         &self,
         request: &Request,
         dialect: Dialect,
-        limit: Option<Instant>,
-        on_delta: Option<DeltaSink<'_>>,
+        reader: Reader<'_>,
     ) -> Result<Completion, Rejected> {
-        let wire = self.options.wire;
+        let (wire, on_delta) = (self.options.wire, reader.on_delta);
         let started = Instant::now();
         let first_token_deadline = started + self.options.first_token_timeout;
         let sending = self.write(request, dialect)?.send();
@@ -231,7 +245,7 @@ impl HttpProvider {
         } else if wire != Wire::Ollama && self.base.port() == Some(OLLAMA_PORT) {
             answer.cutting = Cutting::Known;
         }
-        if let Err(error) = self.read(response, sent_bytes, started, limit, &mut answer, on_delta).await {
+        if let Err(error) = self.read(response, sent_bytes, started, &mut answer, reader).await {
             answer.error.get_or_insert(error);
         }
         answer.pass_on(on_delta);
@@ -255,18 +269,17 @@ impl HttpProvider {
         wire.read_embeddings(&body, texts)
     }
 
-    /// Reads an answer to its end. One that has begun is broken off at `limit`.
+    /// Reads an answer to its end.
     async fn read(
         &self,
         mut response: Response,
         sent_bytes: usize,
         started: Instant,
-        limit: Option<Instant>,
         answer: &mut Answer,
-        on_delta: Option<DeltaSink<'_>>,
+        Reader { mut limit, on_delta, intake }: Reader<'_>,
     ) -> Result<(), CallError> {
         let (wire, idle) = (self.options.wire, self.options.idle_timeout);
-        let mut body = Body::Unknown;
+        let (mut body, mut received) = (Body::Unknown, 0);
         let mut deadline = started + self.options.first_token_timeout;
         while !answer.has_ended && !answer.is_too_long() {
             let piece = match timeout_at(deadline, response.chunk()).await {
@@ -287,6 +300,14 @@ impl HttpProvider {
             answer.pass_on_usage(sent_bytes, on_delta);
             if body.is_stream() {
                 answer.first_chunk.get_or_insert_with(|| started.elapsed());
+            }
+            received += piece.len();
+            answer.check_stream(received)?;
+            let held = answer.held_bytes() + body.buffered();
+            if let Some(intake) = intake.filter(|_| held > MEMORY_STEP_BYTES) {
+                let before = intake.waited();
+                Box::pin(intake.expect(held.next_multiple_of(MEMORY_STEP_BYTES), 0)).await;
+                limit = limit.map(|limit| limit + intake.waited().saturating_sub(before));
             }
             let is_finished = answer.finish_reason.is_some() && wire.has_final_finish_reason();
             let end_timeout = if answer.usage.received.is_some() { END_TIMEOUT } else { USAGE_TIMEOUT };
@@ -386,7 +407,7 @@ impl Provider for HttpProvider {
     }
 
     fn complete_within<'a>(&'a self, request: &'a Request, timeout: Option<Duration>) -> CallFuture<'a> {
-        self.complete_streaming(request, timeout, None)
+        self.complete_streaming(request, timeout, None, None)
     }
 
     fn complete_streaming<'a>(
@@ -394,8 +415,9 @@ impl Provider for HttpProvider {
         request: &'a Request,
         timeout: Option<Duration>,
         on_delta: Option<DeltaSink<'a>>,
+        intake: Option<&'a Intake>,
     ) -> CallFuture<'a> {
-        Box::pin(self.call(request, timeout, on_delta))
+        Box::pin(self.call(request, timeout, on_delta, intake))
     }
 
     fn embed<'a>(&'a self, model: &'a str, texts: &'a [String]) -> EmbedFuture<'a> {

@@ -39,6 +39,7 @@ mod wire;
 
 use std::{future::Future, pin::Pin, time::Duration};
 
+use headroom::Intake;
 use machine::FailureClass;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -47,6 +48,7 @@ pub use breaker::{Breaker, BreakerOptions, BreakerState};
 pub use cache::{CacheOptions, CacheStatus, PendingEntry, Reuse, SharedFuture, SharedStore, SharedValue};
 pub use delta::{Delta, DeltaSink};
 pub use error::retry_after;
+pub use events::{Event, EventParser, StreamError};
 pub use gate::Caller;
 pub use http::{HttpOptions, HttpProvider, check_body};
 pub use message::{Content, File, InvalidMessage, Message, Role, parse_files, parse_messages};
@@ -156,6 +158,14 @@ pub struct Turn {
 }
 
 impl Turn {
+    /// About how large it is in a request, with its results.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        let calls = self.calls.iter().map(|call| call.arguments.len() + text_bytes(&call.vendor_data));
+        let results = self.results.iter().map(|result| result.text.len());
+        self.text.len() + text_bytes(&self.vendor_data) + calls.chain(results).sum::<usize>()
+    }
+
     /// Its text, and a line for each call, for people to read.
     #[must_use]
     pub fn as_written(&self) -> String {
@@ -176,6 +186,16 @@ impl Turn {
             }
         }
         turn
+    }
+}
+
+/// The size of the strings in a value.
+fn text_bytes(value: &Value) -> usize {
+    match value {
+        Value::String(text) => text.len(),
+        Value::Array(items) => items.iter().map(text_bytes).sum(),
+        Value::Object(fields) => fields.values().map(text_bytes).sum(),
+        Value::Null | Value::Bool(_) | Value::Number(_) => 0,
     }
 }
 
@@ -325,13 +345,15 @@ pub trait Provider: Send + Sync + 'static {
     }
 
     /// Like [`Provider::complete_within`], and passes the pieces of the answer on as they arrive, if there are any.
+    /// A large answer is read only as fast as `intake` has memory for it, and the wait does not count as its time.
     fn complete_streaming<'a>(
         &'a self,
         request: &'a Request,
         timeout: Option<Duration>,
         on_delta: Option<DeltaSink<'a>>,
+        intake: Option<&'a Intake>,
     ) -> CallFuture<'a> {
-        let _ = on_delta;
+        let _ = (on_delta, intake);
         self.complete_within(request, timeout)
     }
 

@@ -2,14 +2,16 @@
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
+use headroom::Intake;
 use reqwest::{
     Method, Response, Url,
     header::{ACCEPT, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, LOCATION},
 };
 use serde_json::{Map, Value, json};
-use workflow::{HttpCall, footprint};
+use workflow::HttpCall;
 
 use crate::{
+    body::{self, ERROR_BYTES_MAX},
     client::Client,
     error::{Error, is_transient_status},
     policy::Policy,
@@ -18,8 +20,6 @@ use crate::{
 };
 
 const REDIRECTS_MAX: usize = 5;
-/// How much of an error's body is read, in bytes. It is more than is quoted, so that no secret is quoted in part.
-const ERROR_BYTES_MAX: usize = 32 << 10;
 /// How much of an error's body is quoted, in bytes.
 const QUOTED_BYTES_MAX: usize = 2 << 10;
 const UNAVAILABLE: &str = "http_unavailable";
@@ -147,9 +147,8 @@ impl Hop {
     }
 
     async fn failure(&self, mut response: Response, secrets: &Spellings) -> Error {
-        let mut body = Vec::new();
         // The status is the error, whether or not its body arrives.
-        let _ = read(&mut response, &mut body, ERROR_BYTES_MAX).await;
+        let mut body = body::beginning(&mut response, ERROR_BYTES_MAX).await;
         secrets.redact_bytes(&mut body);
         body.truncate(QUOTED_BYTES_MAX);
         let (status, origin) = (response.status(), self.url.origin().ascii_serialization());
@@ -161,16 +160,6 @@ impl Hop {
             retry_after: providers::retry_after(response.headers()).unwrap_or_default(),
         }
     }
-}
-
-/// Reads a body until it ends, or exceeds `bytes_max`.
-async fn read(response: &mut Response, body: &mut Vec<u8>, bytes_max: usize) -> Result<(), Error> {
-    while body.len() <= bytes_max {
-        let chunk = response.chunk().await.map_err(|error| Error::from_transport(UNAVAILABLE, &error))?;
-        let Some(chunk) = chunk else { break };
-        body.extend_from_slice(&chunk);
-    }
-    Ok(())
 }
 
 /// A response that has arrived.
@@ -186,15 +175,15 @@ impl Received {
     pub(crate) async fn read(
         mut response: Response,
         call: &HttpCall,
+        intake: &Intake,
         bytes_max: usize,
     ) -> Result<Self, Error> {
-        if response.content_length().is_some_and(|length| length > bytes_max as u64) {
-            return Err(Error::too_large(bytes_max));
-        }
-        let mut body = Vec::new();
-        read(&mut response, &mut body, bytes_max).await?;
-        if body.len() > bytes_max {
-            return Err(Error::too_large(bytes_max));
+        let body = body::read(&mut response, intake, bytes_max).await;
+        let body = body.map_err(|error| Error::from_transport(UNAVAILABLE, &error))?;
+        let (body, media_type) =
+            (body.ok_or_else(|| Error::too_large(bytes_max))?, body::media_type(&response));
+        if format_of(&media_type) == "json" {
+            body::expect_json(intake, &body).await?;
         }
         let header = |name: &str| {
             let values = response.headers().get_all(name).iter();
@@ -203,39 +192,39 @@ impl Received {
         };
         let headers =
             call.response_headers.iter().map(|name| (name.clone(), Value::from(header(name)))).collect();
-        let content_type = header("content-type").unwrap_or_default();
-        let media_type = content_type.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
         Ok(Self { status: response.status().as_u16(), headers, media_type, body })
     }
 
     /// The output of the step. The caller still has to remove secrets from its strings.
-    pub(crate) fn into_output(self, secrets: &Spellings) -> Result<Value, Error> {
+    pub(crate) fn into_output(self, secrets: &Spellings) -> Value {
         let mut output = json!({"status": self.status});
         output["headers"] = Value::Object(self.headers);
-        output["body"] = body_value(&self.media_type, self.body, secrets)?;
-        Ok(output)
+        output["body"] = body_value(&self.media_type, self.body, secrets);
+        output
     }
 }
 
+fn format_of(media_type: &str) -> &str {
+    media_type.rsplit(['/', '+']).next().unwrap_or_default()
+}
+
 /// A body as JSON if it is that, or else as text if it is that, or else as a file.
-fn body_value(media_type: &str, mut body: Vec<u8>, secrets: &Spellings) -> Result<Value, Error> {
+fn body_value(media_type: &str, mut body: Vec<u8>, secrets: &Spellings) -> Value {
     if body.is_empty() {
-        return Ok(Value::Null);
+        return Value::Null;
     }
-    let format = media_type.rsplit(['/', '+']).next().unwrap_or_default();
+    let format = format_of(media_type);
     if format == "json" {
         // Some servers send a byte order mark, which is no part of JSON.
         let json = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body.as_slice());
-        footprint::check(json)
-            .map_err(|error| Error::permanent("output_too_large", format!("the response: {error}")))?;
         if let Ok(value) = workflow::json::parse(json) {
-            return Ok(value);
+            return value;
         }
     }
     let text_formats = ["", "json", "xml", "yaml", "javascript", "x-ndjson", "x-www-form-urlencoded"];
     if media_type.starts_with("text/") || text_formats.contains(&format) {
         match String::from_utf8(body) {
-            Ok(text) => return Ok(Value::String(text)),
+            Ok(text) => return Value::String(text),
             Err(error) => body = error.into_bytes(),
         }
     }
@@ -243,7 +232,7 @@ fn body_value(media_type: &str, mut body: Vec<u8>, secrets: &Spellings) -> Resul
     let mut file =
         json!({"media_type": if media_type.is_empty() { "application/octet-stream" } else { media_type }});
     file["base64"] = Value::String(STANDARD.encode(body));
-    Ok(file)
+    file
 }
 
 #[cfg(test)]
@@ -253,14 +242,13 @@ mod tests {
     #[test]
     fn json_may_begin_with_a_byte_order_mark() {
         let value = body_value("application/json", "\u{feff}[1]".into(), &Spellings::default());
-        assert_eq!(value.unwrap(), json!([1]));
+        assert_eq!(value, json!([1]));
     }
 
     #[test]
     fn a_body_is_json_or_text_or_a_file() {
-        let value = |media_type: &str, body: &[u8]| {
-            body_value(media_type, body.to_vec(), &Spellings::default()).unwrap()
-        };
+        let value =
+            |media_type: &str, body: &[u8]| body_value(media_type, body.to_vec(), &Spellings::default());
         assert_eq!(value("application/problem+json", b"[1]"), json!([1]));
         assert_eq!(value("application/json", b"[1"), json!("[1"));
         assert_eq!(value("application/json", b""), json!(null));

@@ -2,8 +2,11 @@
 //!
 //! - **Invariant:** a request goes only to a host that the [`Policy`] allows, at an address that passes the [`Guard`].
 //! - **Invariant:** no output and no error contains a configured secret.
+//! - **Invariant:** a large response is read only as fast as there is memory for it, and its time limit stands still
+//!   meanwhile.
 //! - **Not here:** templates, retries, starting processes.
 
+mod body;
 mod client;
 mod error;
 mod guard;

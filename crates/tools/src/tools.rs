@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use headroom::Intake;
 use parking_lot::Mutex;
 use providers::Redactor;
 use serde_json::Value;
@@ -103,24 +104,29 @@ impl Tools {
         self.totals.lock().iter().map(|(labels, totals)| (*labels, *totals)).collect()
     }
 
-    /// Sends a request. Returns the output of its step as JSON.
+    /// Sends a request. Returns the output of its step as JSON, for which `intake` has the memory.
     ///
     /// # Errors
     ///
     /// It is not allowed, fails, or has a status that it does not accept.
-    pub async fn http(&self, caller: &Caller, request: HttpRequest<'_>) -> Result<Bytes, Error> {
+    pub async fn http(
+        &self,
+        caller: &Caller,
+        intake: &Intake,
+        request: HttpRequest<'_>,
+    ) -> Result<Bytes, Error> {
         let call = async {
             let call = request.call;
             let hop = Hop::first(request, &caller.idempotency_key)?;
             let response =
                 hop.send((&self.policy, &self.client, &self.secrets), &caller.tenant, call).await?;
-            let received = Received::read(response, call, caller.bytes_max).await?;
-            self.encode(caller.bytes_max, move |secrets| received.into_output(secrets)).await
+            let received = Received::read(response, call, intake, caller.bytes_max).await?;
+            self.encode(intake, caller.bytes_max, move |secrets| received.into_output(secrets)).await
         };
-        self.run("http", caller.timeout, Box::pin(call)).await
+        self.run("http", limited(caller.timeout, Some(intake), Box::pin(call))).await
     }
 
-    /// Calls a tool of an MCP server. Returns the output of its step as JSON.
+    /// Calls a tool of an MCP server. Returns the output of its step as JSON, for which `intake` has the memory.
     ///
     /// # Errors
     ///
@@ -128,17 +134,19 @@ impl Tools {
     pub async fn mcp(
         &self,
         caller: &Caller,
+        intake: &Arc<Intake>,
         server: &str,
         tool: &str,
         arguments: Value,
     ) -> Result<Bytes, Error> {
         let call = async {
             let lease = self.connect(caller, server, tool).await?;
-            let result = lease.connection.call(tool, arguments, &caller.idempotency_key).await;
+            let (key, ticket) = (&caller.idempotency_key, self.servers.tickets.issue(intake));
+            let result = lease.connection.call_with_ticket(tool, arguments, key, Some(ticket.number)).await;
             let output = lease.finish(result).await?;
-            self.encode(caller.bytes_max, move |_| Ok(output)).await
+            self.encode(intake, caller.bytes_max, move |_| output).await
         };
-        self.run("mcp", caller.timeout, Box::pin(call)).await
+        self.run("mcp", limited(caller.timeout, Some(&**intake), Box::pin(call))).await
     }
 
     /// The description of an MCP server's tool, and the schema of its arguments.
@@ -158,7 +166,8 @@ impl Tools {
             let list: Arc<Value> = lease.finish(result).await?;
             mcp::describe(&list, tool)
         };
-        let (mut description, mut schema) = self.run("mcp_list", LIST_TIMEOUT, Box::pin(call)).await?;
+        let (mut description, mut schema) =
+            self.run("mcp_list", limited(LIST_TIMEOUT, None, Box::pin(call))).await?;
         let secrets = self.secrets.spellings();
         secrets.redact_text(&mut description);
         secrets.redact_value(&mut schema);
@@ -178,33 +187,30 @@ impl Tools {
     /// Builds an output and writes it without secrets. It may have megabytes, so another thread does that.
     async fn encode(
         &self,
+        intake: &Intake,
         bytes_max: usize,
-        output: impl FnOnce(&Spellings) -> Result<Value, Error> + Send + 'static,
+        output: impl FnOnce(&Spellings) -> Value + Send + 'static,
     ) -> Result<Bytes, Error> {
         let secrets = self.secrets.spellings();
         let encoded = tokio::task::spawn_blocking(move || {
-            let mut output = output(&secrets)?;
+            let mut output = output(&secrets);
             secrets.redact_value(&mut output);
             let json = output.to_string();
             if json.len() > bytes_max { Err(Error::too_large(bytes_max)) } else { Ok(Bytes::from(json)) }
         });
-        encoded.await.map_err(|error| Error::transient("value_unavailable", error.to_string()))?
+        let json =
+            encoded.await.map_err(|error| Error::transient("value_unavailable", error.to_string()))??;
+        intake.settle(json.len());
+        Ok(json)
     }
 
     async fn run<T>(
         &self,
         kind: &'static str,
-        timeout: Duration,
         call: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Error> {
         let began = Instant::now();
-        let result = if timeout.is_zero() {
-            call.await
-        } else {
-            let timed_out =
-                |_| Err(Error::transient("timeout", format!("timed out after {} ms", timeout.as_millis())));
-            tokio::time::timeout(timeout, call).await.unwrap_or_else(timed_out)
-        };
+        let result = call.await;
         self.count([kind, result.as_ref().map_or_else(|error| error.code, |_| "ok")], began.elapsed());
         result.map_err(|mut error| {
             self.secrets.spellings().redact_text(&mut error.message);
@@ -219,3 +225,22 @@ impl Tools {
         totals.duration += duration;
     }
 }
+
+/// Makes a call within its time limit, which is zero for none. Its waits for `intake` do not count.
+async fn limited<T>(
+    timeout: Duration,
+    intake: Option<&Intake>,
+    call: impl Future<Output = Result<T, Error>>,
+) -> Result<T, Error> {
+    let result = match intake {
+        _ if timeout.is_zero() => Some(call.await),
+        Some(intake) => intake.within(timeout, call).await,
+        None => tokio::time::timeout(timeout, call).await.ok(),
+    };
+    result.unwrap_or_else(|| {
+        Err(Error::transient("timeout", format!("timed out after {} ms", timeout.as_millis())))
+    })
+}
+
+#[cfg(test)]
+mod tests;

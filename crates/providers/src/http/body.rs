@@ -23,6 +23,15 @@ impl Body {
         matches!(self, Self::Events(_) | Self::Lines(_))
     }
 
+    /// The size of what has not been parsed yet.
+    pub(super) fn buffered(&self) -> usize {
+        match self {
+            Self::Unknown => 0,
+            Self::Events(events) => events.buffered(),
+            Self::Lines(bytes) | Self::Whole(bytes) => bytes.len(),
+        }
+    }
+
     pub(super) fn push(&mut self, wire: Wire, piece: &[u8], answer: &mut Answer) -> Result<(), CallError> {
         if matches!(self, Self::Unknown) {
             let text = piece.strip_prefix(b"\xef\xbb\xbf").unwrap_or(piece);
@@ -99,7 +108,7 @@ fn read_line(wire: Wire, line: &[u8], answer: &mut Answer) -> Result<(), CallErr
 
 fn stream_error(error: StreamError) -> CallError {
     match error {
-        StreamError::TooLong => CallError::permanent("answer_too_large", error.to_string()),
+        StreamError::TooLong(_) => CallError::permanent("answer_too_large", error.to_string()),
         StreamError::NotUtf8 => CallError::transient("stream_broken", error.to_string(), true),
     }
 }

@@ -61,9 +61,11 @@ impl Router {
         };
         let completing = async {
             meter.progress(Usage::default());
-            gate.provider.complete_streaming(request, caller.timeout, Some(&on_delta)).await
+            gate.provider.complete_streaming(request, caller.timeout, Some(&on_delta), caller.intake).await
         };
         let (mut result, took) = gate.complete(caller, completing).await;
+        // The next model of the chain may have to wait for a slot, whose holder may wait for this memory.
+        caller.intake.filter(|_| result.is_err()).inspect(|intake| intake.settle(0));
         let call = meter.end(result.as_mut().map(|completion| completion.usage));
         if let Some((observer, took)) = self.options.observer.as_ref().zip(took) {
             let Link { provider, model } = link;

@@ -184,3 +184,25 @@ async fn every_billed_token_is_counted_wherever_it_is_reported() {
     let error = always(events(&[failed])).await.ask(Wire::OpenAi, &request()).await.unwrap_err();
     assert_eq!(error.usage, Some(usage(9, 2, 0, 0, 0)));
 }
+
+#[tokio::test]
+async fn endless_reasoning_and_keep_alives_are_broken_off() {
+    let long = "x".repeat(1 << 20);
+    let reasoning = events(&[json!({"choices": [{"delta": {"reasoning_content": long}}]})]).concat();
+    for (piece, count, reason) in [(reasoning, 9, "reasoning"), (format!(": {long}\n\n"), 33, "no part of")] {
+        let vendor = always([vec![piece; count], published(Wire::OpenAi).0].concat()).await;
+        let error = vendor.ask(Wire::OpenAi, &request()).await.unwrap_err();
+        assert!(error.code == "answer_too_large" && error.message.contains(reason), "{}", error.message);
+    }
+}
+
+#[tokio::test]
+async fn a_long_answer_counts_as_memory() {
+    let pool = headroom::Headroom::new(1 << 30).pool(headroom::Use::Results);
+    for (len, counts) in [(100 << 10, false), (900 << 10, true)] {
+        let vendor = always(saying(Wire::OpenAi, &"x".repeat(len), false)).await;
+        let (provider, intake) = (vendor.provider(Wire::OpenAi), headroom::Intake::new(pool.clone(), "a"));
+        provider.complete_streaming(&request(), None, None, Some(&intake)).await.unwrap();
+        assert_eq!(pool.usage().held > len, counts);
+    }
+}

@@ -22,7 +22,7 @@ struct Scripted;
 
 impl Provider for Scripted {
     fn complete<'a>(&'a self, request: &'a Request) -> CallFuture<'a> {
-        self.complete_streaming(request, None, None)
+        self.complete_streaming(request, None, None, None)
     }
 
     fn complete_streaming<'a>(
@@ -30,6 +30,7 @@ impl Provider for Scripted {
         request: &'a Request,
         _: Option<Duration>,
         on_delta: Option<DeltaSink<'a>>,
+        _: Option<&'a headroom::Intake>,
     ) -> CallFuture<'a> {
         Box::pin(async move {
             on_delta.inspect(|on_delta| on_delta(Delta::Used(tokens(100, 0))));

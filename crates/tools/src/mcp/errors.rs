@@ -13,6 +13,8 @@ use crate::error::{Error, is_transient_status};
 /// The code of failures that say nothing about the call, but about the server or the way to it.
 pub(super) const UNAVAILABLE: &str = "mcp_unavailable";
 const REFUSED: &str = "mcp_error";
+/// The code with which our own transport ends a call whose response it does not read any further.
+pub(super) const TOO_LARGE: ErrorCode = ErrorCode(-31_413);
 
 pub(super) fn from_handshake(error: &ClientInitializeError) -> Error {
     match error {
@@ -39,6 +41,9 @@ pub(super) fn from_request(error: &ServiceError) -> Error {
 }
 
 fn from_response(error: &ErrorData) -> Error {
+    if error.code == TOO_LARGE {
+        return Error::permanent("output_too_large", error.message.to_string());
+    }
     let message = format!("error {} from the MCP server: {}", error.code.0, error.message);
     Error { is_transient: error.code == ErrorCode::INTERNAL_ERROR, ..Error::permanent(REFUSED, message) }
 }

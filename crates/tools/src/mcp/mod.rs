@@ -3,6 +3,7 @@
 mod errors;
 mod output;
 pub(crate) mod pool;
+mod transport;
 
 use std::{sync::Arc, time::Duration};
 
@@ -102,6 +103,17 @@ impl Connection {
     ///
     /// The server does not answer, has no such tool, or reports that the tool has failed.
     pub async fn call(&self, tool: &str, arguments: Value, idempotency_key: &str) -> Result<Value, Error> {
+        self.call_with_ticket(tool, arguments, idempotency_key, None).await
+    }
+
+    /// The ticket tells the transport over HTTP which memory the result takes.
+    pub(crate) async fn call_with_ticket(
+        &self,
+        tool: &str,
+        arguments: Value,
+        idempotency_key: &str,
+        ticket: Option<u64>,
+    ) -> Result<Value, Error> {
         let Value::Object(arguments) = arguments else {
             return Err(Error::permanent(
                 "invalid_request",
@@ -112,8 +124,9 @@ impl Connection {
         let list = self.list().await?;
         find(&list, tool)?;
         let mut params = CallToolRequestParams::new(tool.to_owned()).with_arguments(arguments);
-        let meta: Map<String, Value> =
+        let mut meta: Map<String, Value> =
             [(IDEMPOTENCY_KEY.to_owned(), Value::from(idempotency_key))].into_iter().collect();
+        meta.extend(ticket.map(|ticket| (transport::TICKET.to_owned(), Value::from(ticket))));
         params.meta = Some(RequestMetaObject::from(meta));
         let result =
             Box::pin(self.service.call_tool(params)).await.map_err(|error| errors::from_request(&error))?;

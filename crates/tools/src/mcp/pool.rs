@@ -15,7 +15,11 @@ use rmcp::transport::{
 };
 use tokio::{sync::Mutex, time::Instant};
 
-use super::{Connection, errors::UNAVAILABLE};
+use super::{
+    Connection,
+    errors::UNAVAILABLE,
+    transport::{Tickets, Transport},
+};
 use crate::error::Error;
 
 /// For how long a connection is kept without a call.
@@ -42,7 +46,10 @@ pub(crate) struct Endpoint<'a> {
 
 /// The connections, by tenant and name of the server.
 #[derive(Default)]
-pub(crate) struct Pool(parking_lot::Mutex<HashMap<(String, String), Arc<Slot>>>);
+pub(crate) struct Pool {
+    slots: parking_lot::Mutex<HashMap<(String, String), Arc<Slot>>>,
+    pub(crate) tickets: Arc<Tickets>,
+}
 
 /// A connection that is in use.
 pub(crate) struct Lease {
@@ -57,7 +64,7 @@ impl Pool {
         server: &str,
         endpoint: Endpoint<'_>,
     ) -> Result<Lease, Error> {
-        let slot = Arc::clone(self.0.lock().entry((tenant.to_owned(), server.to_owned())).or_default());
+        let slot = Arc::clone(self.slots.lock().entry((tenant.to_owned(), server.to_owned())).or_default());
         let mut open = slot.lock().await;
         let is_usable = |open: &Open| open.credential == endpoint.credential && !open.connection.is_closed();
         let connection = match open.take().filter(is_usable) {
@@ -68,7 +75,9 @@ impl Pool {
                     .max_concurrent_requests(CONCURRENCY)
                     .max_json_response_size(endpoint.bytes_max)
                     .max_sse_event_size(endpoint.bytes_max);
-                let transport = StreamableHttpClientTransport::with_client(endpoint.client.clone(), config);
+                let client =
+                    Transport { client: endpoint.client.clone(), tickets: Arc::clone(&self.tickets) };
+                let transport = StreamableHttpClientTransport::with_client(client, config);
                 let connection = Arc::new(Connection::open(transport).await?);
                 tokio::spawn(close_when_idle(Arc::downgrade(&slot), Arc::downgrade(&connection)));
                 connection

@@ -1,0 +1,119 @@
+use axum::{
+    body::Body,
+    http::{StatusCode, header::CONTENT_TYPE},
+    response::{IntoResponse as _, Response},
+};
+use headroom::Headroom;
+use serde_json::json;
+use workflow::{Spec, Task};
+
+use super::*;
+use crate::{AllowList, McpServer};
+
+const LEN: usize = 1 << 20;
+
+/// Without its length.
+fn streamed(media_type: &'static str, text: String) -> Response {
+    let body = Body::from_stream(futures_util::stream::iter([Ok::<_, std::convert::Infallible>(text)]));
+    ([(CONTENT_TYPE, media_type)], body).into_response()
+}
+
+/// A document, and an MCP server whose tools return it as JSON and as an event.
+async fn respond(request: String) -> Response {
+    let text = "x".repeat(LEN);
+    let Ok(request) = request.parse::<Value>() else { return streamed("text/plain", text) };
+    let (id, params) = (&request["id"], &request["params"]);
+    assert!(params["_meta"]["orchestra/ticket"].is_null());
+    let tool = |name| json!({"name": name, "inputSchema": {"type": "object"}});
+    let result = match request["method"].as_str().unwrap() {
+        _ if id.is_null() => return StatusCode::ACCEPTED.into_response(),
+        "initialize" => json!({"protocolVersion": params["protocolVersion"], "capabilities": {"tools": {}},
+            "serverInfo": {"name": "documents", "version": "1"}}),
+        "tools/list" => json!({"tools": [tool("json"), tool("events")]}),
+        "tools/call" => json!({"content": [{"type": "text", "text": text}]}),
+        _ => {
+            let error = json!({"jsonrpc": "2.0", "id": id, "error": {"code": -32_601, "message": "unknown"}});
+            return streamed("application/json", error.to_string());
+        }
+    };
+    let message = json!({"jsonrpc": "2.0", "id": id, "result": result});
+    if params["name"] == "events" {
+        return streamed("text/event-stream", format!(": hello\n\nevent: message\ndata: {message}\n\n"));
+    }
+    streamed("application/json", message.to_string())
+}
+
+/// Tools that may call a server of this test, and its origin.
+async fn start() -> (Tools, String) {
+    let listener = tokio::net::TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
+    let origin = format!("http://{}", listener.local_addr().unwrap());
+    tokio::spawn(
+        axum::serve(listener, axum::Router::new().route("/", axum::routing::post(respond))).into_future(),
+    );
+    let policy = Policy {
+        default: AllowList {
+            hosts: vec![origin.parse().unwrap()],
+            mcp: vec!["s".into()],
+            ..AllowList::default()
+        },
+        servers: BTreeMap::from([("s".to_owned(), McpServer { url: origin.parse().unwrap(), secret: None })]),
+        ..Policy::default()
+    };
+    let mut guard = Guard::default();
+    guard.allow("127.0.0.1", "127.0.0.1").unwrap();
+    (Tools::new(policy, guard, Redactor::default()).unwrap(), origin)
+}
+
+/// Gets the document in one of three ways.
+async fn fetch(
+    (tools, origin): &(Tools, String),
+    way: &str,
+    intake: &Arc<Intake>,
+    bytes_max: usize,
+) -> Result<Bytes, Error> {
+    let timeout = Duration::from_secs(30);
+    let caller = Caller { tenant: "a".into(), idempotency_key: "k".into(), timeout, bytes_max };
+    if way != "http" {
+        return tools.mcp(&caller, intake, "s", way, json!({})).await;
+    }
+    let source = format!("name: w\nsteps: [{{id: a, http: {{post: '{origin}/'}}}}]");
+    let spec = Spec::parse(&workflow::compile("w", &source).unwrap().nodes[0].spec).unwrap();
+    let Task::Http(call) = &spec.task else { panic!("no request") };
+    let request =
+        HttpRequest { call, values: Vec::new(), query: Vec::new(), headers: Vec::new(), body: None };
+    tools.http(&caller, intake, request).await
+}
+
+fn pool() -> headroom::Pool {
+    Headroom::new(LEN).pool(headroom::Use::Results)
+}
+
+#[tokio::test]
+async fn a_response_waits_for_memory_and_keeps_it_until_its_intake_is_dropped() {
+    let (server, pool) = (start().await, pool());
+    for way in ["http", "json", "events"] {
+        let (all, intake) = (pool.reserve("b", LEN).await, Arc::new(Intake::new(pool.clone(), "a")));
+        let mut fetching = Box::pin(fetch(&server, way, &intake, 2 * LEN));
+        while pool.usage().waiting == 0 {
+            let ended = tokio::time::timeout(Duration::from_millis(5), &mut fetching).await;
+            assert!(
+                ended.is_err(),
+                "{way} has not waited: {:?}",
+                ended.map(|output| output.map(|json| json.len()))
+            );
+        }
+        drop(all);
+        assert!(fetching.await.unwrap().len() > LEN && pool.usage().held > LEN, "{way}");
+        drop(intake);
+        assert_eq!(pool.usage().held, 0, "{way}");
+    }
+}
+
+#[tokio::test]
+async fn a_response_of_unknown_length_ends_at_its_limit() {
+    let server = start().await;
+    for way in ["http", "json", "events"] {
+        let error = fetch(&server, way, &Arc::new(Intake::new(pool(), "a")), LEN / 2).await.unwrap_err();
+        assert_eq!((error.code, error.is_transient), ("output_too_large", false), "{way}: {error}");
+    }
+}
