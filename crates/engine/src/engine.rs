@@ -312,7 +312,7 @@ impl Runner {
             // Work that waits for another region does not occupy a permit.
             work::until_durable(&job).await;
             let runnable = job.runnable();
-            let permit = job.context.permits.acquire().await.counting(runnable);
+            let permit = job.context.permits.acquire(&job).await.counting(runnable);
             let started_at = job.context.services.clock.wall();
             // For the task of a worker, its lease has the time.
             if !work.external

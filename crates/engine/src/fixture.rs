@@ -65,6 +65,7 @@ impl Fixture {
             files: Arc::default(),
             admission: Arc::default(),
             backlog: Arc::default(),
+            step_memory: Arc::default(),
             tenants: Arc::default(),
             tools: Arc::default(),
         };

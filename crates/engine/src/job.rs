@@ -10,22 +10,25 @@ use std::{
 
 use bytes::Bytes;
 use consensus::{Group, ProposeError};
+use headroom::Intake;
 use ids::{TRACE_LABEL, Timestamp, TraceContext};
 use machine::{
     Command, Definition, Failure, FailureClass, Outcome, Read as _, Refusal, Report, Resolution, ResolveStep,
     SessionRow, StepRow, StepStatus, Work,
 };
 use parking_lot::Mutex;
-use tokio::{runtime::Handle, sync::SemaphorePermit, time::Instant};
+use tokio::{runtime::Handle, time::Instant};
 
 use crate::{
     backlog::Runnable,
     bill::{self, Bill},
     evaluation::Evaluation,
     guard::Inherited,
+    holdings::Holdings,
     outcome::{check_value_len, failed},
     permits::Permits,
     reservations::Reservations,
+    rota::{Owned, Turn},
     services::Services,
     values::{self, Values},
 };
@@ -68,8 +71,7 @@ pub(crate) struct Job {
     pub(crate) work: Work,
     /// Whether the step's rows could not be read, so that its work is still needed.
     unreadable: AtomicBool,
-    /// The slot that stands for the memory of a large outcome, until that has been proposed.
-    slot: OnceLock<SemaphorePermit<'static>>,
+    pub(crate) holdings: Mutex<Holdings>,
     /// The arguments of a tool as a person has approved them. Once set, the step's texts see these as `arguments`.
     pub(crate) arguments: OnceLock<Bytes>,
     pub(crate) bill: Mutex<Bill>,
@@ -91,7 +93,7 @@ impl Job {
             context,
             work,
             unreadable: AtomicBool::new(false),
-            slot: OnceLock::new(),
+            holdings: Mutex::default(),
             arguments: OnceLock::new(),
         }
     }
@@ -176,10 +178,37 @@ impl Job {
     }
 
     /// Keeps the slot of a large outcome until the job ends.
-    pub(crate) fn keep_slot(&self, slot: Option<SemaphorePermit<'static>>) {
+    pub(crate) fn keep_slot(&self, slot: Option<Turn<'static>>) {
         if let Some(slot) = slot {
-            self.slot.get_or_init(|| slot);
+            self.holdings.lock().keep_slot(slot);
         }
+    }
+
+    /// Counts a value of this size as the job's memory. After `false`, the plan must end without a result.
+    pub(crate) fn hold(&self, len: usize) -> bool {
+        self.holdings.lock().hold(&self.context.services.step_memory, || self.tenant(), (len, 0))
+    }
+
+    /// Like [`Job::hold`], for what a value that was counted takes beyond its text once it is parsed.
+    pub(crate) fn hold_parsed(&self, bytes: usize) -> bool {
+        self.holdings.lock().hold(&self.context.services.step_memory, || self.tenant(), (0, bytes))
+    }
+
+    /// Like [`Job::hold`], for the variables of one evaluation.
+    pub(crate) fn hold_briefly(&self, bytes: usize) -> bool {
+        self.holdings.lock().cover(&self.context.services.step_memory, || self.tenant(), bytes)
+    }
+
+    /// The memory for the result of a call that is ready to be sent. What building it took is returned.
+    pub(crate) fn intake(&self, tenant: &str) -> Arc<Intake> {
+        let mut holdings = self.holdings.lock();
+        holdings.settle();
+        holdings.intake(&self.context.services.step_memory, tenant)
+    }
+
+    /// Returns the memory of the values that the job has dropped, before it waits.
+    pub(crate) fn release(&self) {
+        self.holdings.lock().release();
     }
 
     /// The trace of the step's session.
@@ -297,6 +326,17 @@ impl Job {
                 }
             }
         }
+    }
+}
+
+impl Owned for Job {
+    fn tenant(&self) -> String {
+        self.context
+            .group
+            .latest()
+            .session(self.work.session)
+            .map(|row| row.tenant.clone())
+            .unwrap_or_default()
     }
 }
 

@@ -10,6 +10,7 @@
 //! - **Invariant:** work starts only while this node leads; losing leadership aborts all tasks. External workers
 //!   keep theirs.
 //! - **Invariant:** an outcome carries the dispatch under which the work was sent.
+//! - **Invariant:** a job that waits for memory holds no copy of its values; see `holdings.rs`.
 //! - If the engine falls so far behind that effects are dropped, it compares its tasks with the pending work in the
 //!   tables: it recalls what is no longer needed, and starts what it missed.
 //! - **Not here:** HTTP handlers, regions.
@@ -29,6 +30,7 @@ mod files;
 #[cfg(test)]
 mod fixture;
 mod guard;
+mod holdings;
 mod job;
 mod model_call;
 mod outbound;
@@ -37,6 +39,7 @@ mod permits;
 mod plain_schema;
 mod recorder;
 mod reservations;
+mod rota;
 pub mod scripted;
 mod services;
 mod spend;
@@ -53,6 +56,7 @@ pub use embedder::TenantEmbedder;
 pub use engines::Engines;
 pub use files::{FILES, FileLimit};
 pub use guard::Guard;
+pub use holdings::StepMemory;
 pub use recorder::{CallRecorder, TenantCalls};
 pub use services::Services;
 pub use spend::TenantAccounts;

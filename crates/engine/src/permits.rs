@@ -1,26 +1,26 @@
 //! Limits on the jobs of a shard.
 //!
-//! All tenants share the permits, so a job gives its own back while it waits for a vendor. What it holds in memory
-//! meanwhile, such as a rendered prompt, is limited by a line that only its tenant uses.
+//! Tenants take turns at the permits, and a job gives its own back while it waits for a vendor. The number of jobs that
+//! do so is limited by a line that only their tenant uses. For their memory, see `holdings.rs`.
 
 use std::{
     pin::{Pin, pin},
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering},
-    },
+    sync::Arc,
 };
 
 use futures_util::FutureExt as _;
 use hashbrown::{HashMap, HashSet};
 use ids::{SessionId, StepId};
 use parking_lot::Mutex;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::backlog::Runnable;
+use crate::{
+    backlog::Runnable,
+    rota::{Owned, Rota, Turn},
+};
 
 /// Maximum number of jobs per shard that compute or propose at a time. More wait.
-const CONCURRENCY: usize = 512;
+const CONCURRENCY: isize = 512;
 /// Room in a line beyond the calls that the providers take at a time: for the next ones, and for those that the cache
 /// answers.
 const LINE_SPARE: usize = 512;
@@ -39,24 +39,21 @@ pub(crate) enum Line {
 /// The permits and lines of a shard.
 #[derive(Debug)]
 pub(crate) struct Permits {
-    jobs: Semaphore,
-    /// Number of permits that were added for waits which have ended. The next jobs remove them.
-    surplus: AtomicUsize,
+    jobs: Rota,
     lines: Mutex<HashMap<(String, Line), Arc<Semaphore>>>,
     /// The steps that wait for their turn at a provider.
     waiting: Mutex<HashSet<(SessionId, StepId)>>,
 }
 
 /// Allows a job to run.
-#[derive(Debug)]
 pub(crate) struct Permit<'a> {
     permits: &'a Permits,
-    held: Option<SemaphorePermit<'a>>,
+    job: &'a dyn Owned,
+    held: Option<Turn<'a>>,
+    /// The room that the job takes in a line of its tenant.
+    room: Option<OwnedSemaphorePermit>,
     runnable: Option<Runnable<'a>>,
 }
-
-/// A permit that was added for a wait, until it is dropped.
-struct Loan<'a>(&'a Permits);
 
 /// Records whether a step waits for its turn at a provider, until it is dropped.
 #[derive(Debug)]
@@ -67,32 +64,17 @@ pub(crate) struct WaitFlag<'a> {
 
 impl Permits {
     pub(crate) fn new() -> Self {
-        Self {
-            jobs: Semaphore::new(CONCURRENCY),
-            surplus: AtomicUsize::new(0),
-            lines: Mutex::default(),
-            waiting: Mutex::default(),
-        }
+        Self { jobs: Rota::new(CONCURRENCY), lines: Mutex::default(), waiting: Mutex::default() }
     }
 
-    pub(crate) async fn acquire(&self) -> Permit<'_> {
-        loop {
-            // The semaphore is never closed.
-            let held = self.jobs.acquire().await.ok();
-            let repaid =
-                self.surplus.try_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1));
-            match held {
-                Some(held) if repaid.is_ok() => held.forget(),
-                held => return Permit { permits: self, held, runnable: None },
-            }
-        }
+    pub(crate) async fn acquire<'a>(&'a self, job: &'a dyn Owned) -> Permit<'a> {
+        Permit { permits: self, job, held: Some(self.jobs.acquire(job).await), room: None, runnable: None }
     }
 
     /// Lets another job run during a wait. Unlike with [`Permit::released`], the caller goes on at once afterwards, so
     /// nobody waits for what it has got while it waits for a permit.
     pub(crate) async fn lend<T>(&self, wait: impl Future<Output = T>) -> T {
-        self.jobs.add_permits(1);
-        let _loan = Loan(self);
+        let _loan = self.jobs.lend();
         wait.await
     }
 
@@ -124,7 +106,7 @@ impl<'a> Permit<'a> {
         self.set_waiting(true);
         let result = wait.await;
         self.set_waiting(false);
-        self.held = self.permits.acquire().await.held;
+        self.held = Some(self.permits.jobs.acquire(self.job).await);
         result
     }
 
@@ -136,32 +118,24 @@ impl<'a> Permit<'a> {
         }
     }
 
-    /// Waits for room in a line of a tenant. The job keeps it until it drops the result.
-    pub(crate) async fn enter(
-        &mut self,
-        tenant: String,
-        line: Line,
-        on_wait: impl FnOnce(),
-    ) -> Option<OwnedSemaphorePermit> {
+    /// Waits for room in a line of a tenant. The job keeps it until it ends, even if it plans again.
+    pub(crate) async fn enter(&mut self, tenant: String, line: Line, on_wait: impl FnOnce()) {
+        if self.room.is_some() {
+            return;
+        }
         let calls = match line {
             Line::Role(_, concurrency) => concurrency,
             Line::Search | Line::Calls => 0,
         };
         let new = || Arc::new(Semaphore::new(calls.saturating_add(LINE_SPARE).min(Semaphore::MAX_PERMITS)));
         let line = Arc::clone(self.permits.lines.lock().entry((tenant, line)).or_insert_with(new));
-        match Arc::clone(&line).try_acquire_owned() {
+        self.room = match Arc::clone(&line).try_acquire_owned() {
             Ok(room) => Some(room),
             Err(_) => {
                 on_wait();
                 self.released(pin!(line.acquire_owned())).await.ok()
             }
-        }
-    }
-}
-
-impl Drop for Loan<'_> {
-    fn drop(&mut self) {
-        self.0.surplus.fetch_add(1, Ordering::Relaxed);
+        };
     }
 }
 
@@ -192,8 +166,8 @@ mod tests {
     #[tokio::test]
     async fn a_job_lends_its_permit_only_while_it_waits() {
         let permits = Permits::new();
-        let acquire = || unconstrained(permits.acquire()).now_or_never();
-        let mut held = join_all((0..CONCURRENCY).map(|_| permits.acquire())).await;
+        let acquire = || unconstrained(permits.acquire(&"a")).now_or_never();
+        let mut held = join_all((0..CONCURRENCY).map(|_| permits.acquire(&"a"))).await;
         assert!(acquire().is_none());
         let mut wait = Box::pin(permits.lend(std::future::pending::<()>()));
         assert!(wait.as_mut().now_or_never().is_none());

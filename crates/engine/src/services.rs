@@ -8,7 +8,9 @@ use providers::Router;
 use workers::Workers;
 use workflow::SpecCache;
 
-use crate::{Backlog, CachePolicy, CallRecorder, FileLimit, Guard, StepAdmission, TenantAccounts};
+use crate::{
+    Backlog, CachePolicy, CallRecorder, FileLimit, Guard, StepAdmission, StepMemory, TenantAccounts,
+};
 
 /// Services that all engines of a node share.
 #[derive(Clone)]
@@ -45,6 +47,8 @@ pub struct Services {
     pub admission: Arc<StepAdmission>,
     /// The work that waits for this node, by which starts are admitted.
     pub backlog: Arc<Backlog>,
+    /// The memory for large inputs and results.
+    pub step_memory: Arc<StepMemory>,
     /// The calls under way of the tenants that have a budget.
     pub tenants: Arc<TenantAccounts>,
     /// Sends HTTP requests and calls MCP servers, and has the allow-lists of tenants.

@@ -1,7 +1,8 @@
 //! The results of a step's templates and expressions.
 //!
 //! Small variables are evaluated whole. Of others, a step gets only what its texts name, and if that is still much, it
-//! waits for one of the node's few slots. Every function returns `None` if the step's work is no longer needed.
+//! waits for one of the node's few slots. Every function returns `None` if the step's work is no longer needed, or if
+//! the job has to wait for memory before it plans again.
 
 use bytes::Bytes;
 use evaluator::{EvalRequest, EvalResponse};
@@ -9,12 +10,12 @@ use ids::ScopeId;
 use machine::{Failure, FailureClass, StepDetail};
 use offload::offload;
 use serde_json::Value;
-use tokio::sync::{Semaphore, SemaphorePermit};
 use workflow::evaluate::Template;
 
 use crate::{
     evaluation::{failed, unexpected},
     job::{Job, StepRows},
+    rota::{Rota, Turn},
     values::{
         self, READ_BYTES_MAX,
         narrow::{self, Prepared},
@@ -27,10 +28,10 @@ const WHOLE_BYTES_MAX: usize = 4 << 10;
 const UNSLOTTED_BYTES_MAX: usize = 1 << 20;
 
 /// Bounds the memory of the steps that read large values, for all shards together.
-static SLOTS: Semaphore = Semaphore::const_new(4);
+static SLOTS: Rota = Rota::new(4);
 
 /// The slot of a step that has needed one. It stands for the memory of what comes with it.
-pub(crate) type Slot = Option<SemaphorePermit<'static>>;
+pub(crate) type Slot = Option<Turn<'static>>;
 
 /// The number of the first condition that is true; `None` if none is.
 type Chosen = Option<u16>;
@@ -65,7 +66,7 @@ pub(crate) async fn render_templates(
 ) -> Result<Option<Vec<String>>, Failure> {
     let sources: Vec<&str> = templates.iter().map(|template| template.source.as_str()).collect();
     match small_variables(job, &sources)? {
-        Variables::Small(variables) => job.evaluation().render(templates, &variables).await.map(Some),
+        Variables::Small(variables) => Ok(held(job, job.evaluation().render(templates, &variables).await?)),
         Variables::Large => {
             let request = EvalRequest::Render(templates);
             // On the heap, as only few steps need the space.
@@ -80,8 +81,8 @@ pub(crate) async fn json(job: &Job, text: &str) -> Result<Option<(Bytes, Slot)>,
     let variables = small_variables(job, &[text])?;
     match variables {
         Variables::Small(variables) => {
-            let value = job.evaluation().value(text, &variables).await?;
-            Ok(Some((value.to_string().into(), None)))
+            let json = job.evaluation().value(text, &variables).await?.to_string();
+            Ok(job.hold(json.len()).then(|| (json.into(), None)))
         }
         Variables::Large => {
             let found = Box::pin(texts_from_large(job, EvalRequest::ValueJson(text.to_owned()))).await?;
@@ -103,6 +104,9 @@ pub(crate) async fn value(job: &Job, text: &str, stored: Option<Bytes>) -> Resul
 pub(crate) async fn parsed(job: &Job, text: &str, code: &str) -> Result<Option<Value>, Failure> {
     // The slot ends here: steps that each hold one while they wait for another would wait forever.
     let Some((json, _slot)) = json(job, text).await? else { return Ok(None) };
+    if !hold_structure(job, &json) {
+        return Ok(None);
+    }
     parse(&json).map(Some).map_err(|reason| {
         let message = format!("the value of `{text}` cannot be read: {reason}");
         Failure::new(FailureClass::Permanent, code, message)
@@ -115,7 +119,7 @@ pub(crate) async fn items(job: &Job, text: &str) -> Result<Option<(Vec<String>, 
     match variables {
         Variables::Small(variables) => {
             let items = job.evaluation().list(text, &variables).await?;
-            Ok(Some((items.iter().map(ToString::to_string).collect(), None)))
+            Ok(held(job, items.iter().map(ToString::to_string).collect()).map(|items| (items, None)))
         }
         Variables::Large => Box::pin(texts_from_large(job, EvalRequest::ListJson(text.to_owned()))).await,
         Variables::Gone => Ok(None),
@@ -147,11 +151,25 @@ pub(crate) async fn is_true(job: &Job, condition: &str) -> Result<Option<bool>, 
 
 /// The JSON text of a stored value.
 pub(crate) async fn content(job: &Job, stored: Bytes) -> Result<Option<Bytes>, Failure> {
+    if !job.hold(machine::value_len(&stored)) {
+        return Ok(None);
+    }
     if !machine::is_chunked(&stored) {
         return Ok(Some(stored));
     }
     let read = read_large(job, |rows, bytes_max| rows.values.within(bytes_max).content(&stored));
     Ok(Box::pin(read).await?.map(|(content, _slot)| content))
+}
+
+/// The texts, if the job has memory for them.
+fn held(job: &Job, texts: Vec<String>) -> Option<Vec<String>> {
+    job.hold(texts.iter().map(String::len).sum()).then_some(texts)
+}
+
+/// Counts what a text takes beyond its size once it is parsed. Nothing, if it is too large for [`parse`].
+pub(crate) fn hold_structure(job: &Job, json: &[u8]) -> bool {
+    let bytes = offload(json.len(), || workflow::footprint::check(json)).unwrap_or(0);
+    job.hold_parsed(bytes.saturating_sub(json.len()))
 }
 
 /// The scope of the step; for the condition of a loop, that of the iteration which has ended.
@@ -172,7 +190,7 @@ fn small_variables(job: &Job, texts: &[&str]) -> Result<Variables, Failure> {
 
 /// Small steps go on meanwhile, however many large ones wait.
 async fn wait_for_slot(job: &Job) -> Slot {
-    job.context.permits.lend(SLOTS.acquire()).await.ok()
+    Some(job.context.permits.lend(SLOTS.acquire(job)).await)
 }
 
 /// Calls `read` with a limit in bytes. If that is too low, calls it again with a slot and the highest limit.
@@ -196,7 +214,7 @@ pub(crate) async fn read_large<T: Send>(
 async fn texts_from_large(job: &Job, request: EvalRequest) -> Result<Option<(Vec<String>, Slot)>, Failure> {
     let found = ask_with_large(job, request).await?;
     match found {
-        Some((EvalResponse::Texts(texts), slot)) => Ok(Some((texts, slot))),
+        Some((EvalResponse::Texts(texts), slot)) => Ok(held(job, texts).map(|texts| (texts, slot))),
         Some((other, _)) => Err(unexpected(&other)),
         None => Ok(None),
     }
@@ -211,6 +229,9 @@ async fn ask_with_large(job: &Job, request: EvalRequest) -> Result<Option<(EvalR
         Prepared::Answered(response) => return Ok(Some((response, slot))),
         Prepared::Variables(variables) => variables,
     };
+    if !job.hold_briefly(variables.len()) {
+        return Ok(None);
+    }
     let error = match job.evaluation().respond(&request, &variables).await {
         Ok(response) => return Ok(Some((response, slot))),
         Err(error @ evaluator::Error::Text(_)) => error,

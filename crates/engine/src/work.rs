@@ -8,6 +8,7 @@ use ids::Timestamp;
 use workers::Placement;
 
 use crate::{
+    holdings::Shortage,
     job::{Job, REPROPOSE_PAUSE, StepRows},
     outcome::{Plan, failed},
     permits::Permit,
@@ -45,10 +46,19 @@ pub(crate) async fn run(
             Ok(plan) => plan,
             Err(failure) => Plan::Resolved(failed(job.with_path(failure))),
         };
-        // A read error says nothing about the step. Without a retry, nothing would run it again.
-        if !matches!(plan, Plan::Gone) || !job.take_unreadable() {
+        if !matches!(plan, Plan::Gone) {
             break plan;
         }
+        let shortage = job.holdings.lock().end_plan();
+        if let Some(shortage) = shortage {
+            permit.released(Box::pin(until_room(job, shortage)).as_mut()).await;
+            continue;
+        }
+        // A read error says nothing about the step. Without a retry, nothing would run it again.
+        if !job.take_unreadable() {
+            break plan;
+        }
+        job.release();
         // Steps that can be read must not wait for this one.
         permit.released(pin!(tokio::time::sleep(UNREADABLE_PAUSE))).await;
     };
@@ -69,6 +79,12 @@ pub(crate) async fn run(
     };
     // On the heap, so that a job does not hold that space while it waits for a model.
     Box::pin(job.propose(started_at, resolution, report)).await;
+}
+
+async fn until_room(job: &Job, shortage: Shortage) {
+    let flag = job.context.permits.wait_flag(job.work.session, job.work.step);
+    flag.set(shortage.is_of_places());
+    shortage.wait(&job.holdings).await;
 }
 
 /// Waits until another cluster has the state from which the step's effects follow, if the session needs that. Steps

@@ -195,7 +195,8 @@ async fn sessions_that_wait_are_no_load() {
 async fn a_job_is_not_runnable_while_it_has_released_its_permit() {
     let (backlog, permits) = (Backlog::default(), Permits::new());
     let sessions = || backlog.lock().0.load.sessions;
-    let mut permit = permits.acquire().await.counting(backlog.runnable(SessionId::default(), Arc::default));
+    let mut permit =
+        permits.acquire(&"a").await.counting(backlog.runnable(SessionId::default(), Arc::default));
     assert_eq!(sessions(), 1);
     assert_eq!(permit.released(pin!(async { sessions() })).await, 0);
     permit.released(pin!(ready(()))).await;

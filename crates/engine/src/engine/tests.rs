@@ -112,7 +112,7 @@ async fn only_the_jobs_that_run_on_this_node_are_counted() {
     let (own, external) = (fixture.start_task(1).await, fixture.start_task(2).await);
     // The jobs cannot end while these are held.
     let mut permits = Vec::new();
-    while let Some(permit) = unconstrained(fixture.context.permits.acquire()).now_or_never() {
+    while let Some(permit) = unconstrained(fixture.context.permits.acquire(&"a")).now_or_never() {
         permits.push(permit);
     }
     for work in [Work { external: false, ..own }, external, Work { external: false, ..own }] {

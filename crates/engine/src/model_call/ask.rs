@@ -67,6 +67,7 @@ pub(super) async fn ask(
     permit: &mut Permit<'_>,
 ) -> Reply {
     let (agent, on_delta) = (&call.agent, |delta: Delta<'_>| progress.show(delta));
+    let intake = job.intake(&call.tenant);
     let caller = Caller {
         tenant: &call.tenant,
         timeout: (call.timeout_ms > 0).then(|| Duration::from_millis(call.timeout_ms)),
@@ -74,6 +75,7 @@ pub(super) async fn ask(
         on_delta: Some(&on_delta),
         needs_price: call.claim.needs_price,
         supervisor: Some(&Attempt { job, claim: &call.claim }),
+        intake: Some(&*intake),
     };
     match query {
         Query::Chat(mut chat) => Reply::Chat(ask_chat(job, agent, &mut chat, caller, permit).await, chat),

@@ -69,9 +69,10 @@ pub(super) fn join(
         let mut conversation =
             Box::new(Conversation { name, settings, row, sent: VecDeque::new(), question, question_billed });
         let bytes = usize::try_from(row.bytes).unwrap_or(usize::MAX);
-        Ok(offload(bytes, || conversation.add_context(rows.view, request)).map(|()| conversation))
+        let added = offload(bytes, || conversation.add_context(rows.view, request, |len| job.hold(len)));
+        Ok(added.map(|has_room| has_room.then_some(conversation)))
     })?;
-    joined.transpose()
+    Ok(joined.transpose()?.flatten())
 }
 
 /// The name and the row of a session's conversation.
@@ -85,7 +86,13 @@ fn find(view: &impl Read, session: &SessionRow) -> Result<(String, ConversationR
 }
 
 impl Conversation {
-    fn add_context(&mut self, view: &impl Read, request: &mut Request) -> Result<(), Failure> {
+    /// Returns `false`, and reads no text, unless `hold` accepts their size.
+    fn add_context(
+        &mut self,
+        view: &impl Read,
+        request: &mut Request,
+        hold: impl FnOnce(usize) -> bool,
+    ) -> Result<bool, Failure> {
         let bytes_max = self.settings.bytes_max;
         if self.row.bytes + self.question.len() as u64 > bytes_max {
             let message = format!(
@@ -94,7 +101,13 @@ impl Conversation {
             );
             return Err(permanent("conversation_full", message));
         }
-        for exchange in self.context(view)?.iter().rev() {
+        let context = self.context(view)?;
+        // At most `CONTEXT_BYTES_MAX`.
+        let bytes = usize::try_from(context.iter().map(Exchange::bytes).sum::<u64>()).unwrap_or_default();
+        if !hold(bytes + self.question.len()) {
+            return Ok(false);
+        }
+        for exchange in context.iter().rev() {
             let texts = view.content(&exchange.question).zip(view.content(&exchange.answer));
             let (question, answer) = texts.ok_or_else(|| self.deleted())?;
             request.messages.extend(messages(&question, &answer).map_err(|reason| {
@@ -105,7 +118,7 @@ impl Conversation {
             })?);
             self.sent.push_back(exchange.tokens);
         }
-        Ok(())
+        Ok(true)
     }
 
     /// The exchanges that the model is sent, newest first. Reads at most one more than fit into the context.
@@ -266,7 +279,7 @@ mod tests {
             question_billed: 0,
         };
         let mut request = Request::default();
-        conversation.add_context(&tables, &mut request).unwrap();
+        conversation.add_context(&tables, &mut request, |_| true).unwrap();
         (conversation, request)
     }
 

@@ -4,8 +4,7 @@
 
 use ids::Seq;
 use machine::{EventData, Failure, NodeKind, Read as _, Usage};
-use providers::{Content, EMPTY_ANSWER, MALFORMED_OUTPUT, Request, Reuse};
-use tokio::sync::OwnedSemaphorePermit;
+use providers::{Content, EMPTY_ANSWER, MALFORMED_OUTPUT, Request, Reuse, Turn};
 use workflow::{Agent, Format, Tool};
 
 use super::{
@@ -18,6 +17,7 @@ use super::{
     transcript::{self, Transcript},
 };
 use crate::{
+    holdings::Calls,
     job::{Job, StepRows},
     permits::{Line, Permit},
     texts,
@@ -28,6 +28,11 @@ const CORRECTED: [&str; 2] = [MALFORMED_OUTPUT, EMPTY_ANSWER];
 /// Number of events before a step's last failure that are searched for an unusable answer.
 const LOOKBACK: u64 = 32;
 
+/// How many times the texts and files of a call are in memory: in its request, in its transcript, and on the wire.
+const COPIES: usize = 3;
+/// The size of a common vector as base64, in bytes.
+const VECTOR_BYTES: usize = 8 << 10;
+
 /// Who calls a model, and within which limits.
 pub(super) struct ModelCall {
     /// The agent, with all its tools described.
@@ -37,8 +42,6 @@ pub(super) struct ModelCall {
     pub(super) since: Seq,
     pub(super) timeout_ms: u64,
     pub(super) claim: Claim,
-    /// The room that the request takes in its tenant's line.
-    _room: Option<OwnedSemaphorePermit>,
 }
 
 /// What a model is asked.
@@ -78,7 +81,7 @@ pub(super) async fn prepare(
     let Some(agent) = Box::pin(descriptions::with_mcp_tools(job, agent, permit)).await? else {
         return Ok(None);
     };
-    let _room = enter_line(job, &tenant, &agent.role, permit).await;
+    enter_line(job, &tenant, &agent.role, permit).await;
     let mut agent = agent.into_owned();
     if agent.tools.iter().any(Tool::is_incomplete) {
         permit.released(Box::pin(descriptions::describe_tools(job, &tenant, &mut agent)).as_mut()).await?;
@@ -94,19 +97,19 @@ pub(super) async fn prepare(
     if claim.has_budgets() {
         claim.estimate = estimate(job, &agent.role, &query);
     }
-    Ok(Some((Box::new(ModelCall { agent, tenant, since, timeout_ms, claim, _room }), query)))
+    Ok(Some((Box::new(ModelCall { agent, tenant, since, timeout_ms, claim }), query)))
 }
 
 /// Waits for room in the line that the tenant has for the role's chain.
-async fn enter_line(
-    job: &Job,
-    tenant: &str,
-    role: &str,
-    permit: &mut Permit<'_>,
-) -> Option<OwnedSemaphorePermit> {
+async fn enter_line(job: &Job, tenant: &str, role: &str, permit: &mut Permit<'_>) {
     let (role, concurrency) = job.context.services.router.capacity(role);
     let flag = job.context.permits.wait_flag(job.work.session, job.work.step);
-    permit.enter(tenant.to_owned(), Line::Role(role.to_owned(), concurrency), || flag.set(true)).await
+    let on_wait = || {
+        job.release();
+        flag.set(true);
+    };
+    permit.enter(tenant.to_owned(), Line::Role(role.to_owned(), concurrency), on_wait).await;
+    job.holdings.lock().describe(COPIES, Some(Calls { role: role.to_owned(), concurrency }));
 }
 
 async fn chat(job: &Job, agent: &Agent) -> Result<Option<Query>, Failure> {
@@ -120,6 +123,9 @@ async fn chat(job: &Job, agent: &Agent) -> Result<Option<Query>, Failure> {
         Ok((correction(job, rows), turns, reuse, is_last_turn, transcript::begin(job, agent, rows)))
     })?;
     let Some((correction, turns, reuse, is_last_turn, transcript)) = found else { return Ok(None) };
+    if !job.hold(turns.iter().map(Turn::bytes).sum()) {
+        return Ok(None);
+    }
     let Some(mut rendered) = texts::render(job, &templates).await?.map(Vec::into_iter) else {
         return Ok(None);
     };
@@ -182,6 +188,10 @@ async fn relayed(job: &Job, agent: &Agent, expression: &str) -> Result<Option<Qu
 
 async fn texts_to_embed(job: &Job, expression: &str) -> Result<Option<Query>, Failure> {
     let Some(request) = relay::request(job, expression, embedding::parse).await? else { return Ok(None) };
+    // The vectors count from now on, because they are much larger than their texts, and do not arrive in a stream.
+    if !job.hold(request.files.len() * VECTOR_BYTES) {
+        return Ok(None);
+    }
     // The step may have been recalled while its texts were read.
     job.read(|_| Ok(Query::Embedding(Box::new(request))))
 }

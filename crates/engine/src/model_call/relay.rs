@@ -37,6 +37,9 @@ pub(super) async fn request(
 ) -> Result<Option<Request>, Failure> {
     let stored = job.read(|rows| Ok(rows.values.stored(job.work.step.scope, expression)))?.flatten();
     let Some(json) = texts::value(job, expression, stored).await? else { return Ok(None) };
+    if !texts::hold_structure(job, &json) {
+        return Ok(None);
+    }
     let body = texts::parse(&json).map_err(|reason| permanent("invalid_request", reason))?;
     let request = offload(json.len(), || parse(body));
     request.map(Some).map_err(|error| {

@@ -1,8 +1,9 @@
 //! Calls to other systems: HTTP requests and the tools of MCP servers.
 
-use std::pin::pin;
+use std::{pin::pin, sync::Arc};
 
 use bytes::Bytes;
+use headroom::Intake;
 use machine::{Failure, Pause, Resolution};
 use tools::{Body, Caller, HttpRequest};
 use workflow::{HttpCall, McpCall};
@@ -16,16 +17,23 @@ use crate::{
     texts,
 };
 
+/// How many times the arguments of an MCP call are in memory: the library copies them, and then writes them.
+const MCP_COPIES: usize = 4;
+
 pub(super) async fn send_http(job: &Job, call: &HttpCall, permit: &mut Permit<'_>) -> Result<Plan, Failure> {
     let tools = &job.context.services.tools;
-    let send = |caller, request| async move { tools.http(&caller, request).await };
+    let send =
+        |caller, intake: Arc<Intake>, request| async move { tools.http(&caller, &intake, request).await };
+    job.holdings.lock().describe(1, None);
     run_call(job, permit, http_request(job, call), send).await
 }
 
 pub(super) async fn call_mcp(job: &Job, call: &McpCall, permit: &mut Permit<'_>) -> Result<Plan, Failure> {
     let tools = &job.context.services.tools;
-    let send =
-        |caller, arguments| async move { tools.mcp(&caller, &call.server, &call.tool, arguments).await };
+    let send = |caller, intake, arguments| async move {
+        tools.mcp(&caller, &intake, &call.server, &call.tool, arguments).await
+    };
+    job.holdings.lock().describe(MCP_COPIES, None);
     run_call(job, permit, texts::parsed(job, &call.arguments, "invalid_request"), send).await
 }
 
@@ -36,17 +44,18 @@ async fn run_call<Request, Sent: Future<Output = Result<Bytes, tools::Error>>>(
     job: &Job,
     permit: &mut Permit<'_>,
     request: impl Future<Output = Result<Option<Request>, Failure>>,
-    send: impl FnOnce(Caller, Request) -> Sent,
+    send: impl FnOnce(Caller, Arc<Intake>, Request) -> Sent,
 ) -> Result<Plan, Failure> {
     let reused = task::reuse_call(job)?;
     if let Some(plan) = reused {
         return Ok(plan);
     }
     let Some(caller) = outbound::caller(job)? else { return Ok(Plan::Gone) };
-    let _room = permit.enter(caller.tenant.clone(), Line::Calls, || {}).await;
+    permit.enter(caller.tenant.clone(), Line::Calls, || job.release()).await;
     let Some(request) = request.await? else { return Ok(Plan::Gone) };
+    let intake = job.intake(&caller.tenant);
     permit.released_if_pending(pin!(job.begin_call())).await;
-    Ok(call_outcome(permit.released(pin!(send(caller, request))).await))
+    Ok(call_outcome(permit.released(pin!(send(caller, intake, request))).await))
 }
 
 async fn http_request<'a>(job: &Job, call: &'a HttpCall) -> Result<Option<HttpRequest<'a>>, Failure> {
@@ -86,8 +95,6 @@ fn call_outcome(output: Result<Bytes, tools::Error>) -> Plan {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use serde_json::json;
     use workflow::{Spec, Task};
 

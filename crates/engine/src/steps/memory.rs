@@ -29,12 +29,12 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// Does what the step asks for. Its result is that of the whole step.
 pub(super) async fn use_memory(job: &Job, memory: &Memory, permit: &mut Permit<'_>) -> Result<Plan, Failure> {
-    let (mut _room, mut report) = (None, None);
+    let mut report = None;
     if let MemoryOperation::Search { .. } = memory.operation {
         let Some(tenant) = job.read(|rows| Ok(rows.session.tenant.clone()))? else {
             return Ok(Plan::Gone);
         };
-        _room = permit.enter(tenant, Line::Search, || ()).await;
+        permit.enter(tenant, Line::Search, || job.release()).await;
     }
     let (templates, expression) = memory_texts(memory);
     let Some(tenant) = job.read(|rows| Ok(rows.session.tenant.clone()))? else { return Ok(Plan::Gone) };

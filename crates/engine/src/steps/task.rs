@@ -86,7 +86,9 @@ pub(crate) async fn assign(job: &Job, slot: Option<Slot>, assignment: Box<Assign
     let slot = slot.or_else(|| matching.reserve_or_enqueue(&assignment.queue, job.work, &rank));
     let Some(slot) = slot else { return leave_line_if_recalled(job) };
     let (started_at, timeout_ms) = (job.context.services.clock.wall(), assignment.timeout_ms);
-    match matching.assign(slot, assignment, (job.work, &rank)).await {
+    let offered = matching.assign(slot, assignment, (job.work, &rank)).await;
+    job.release();
+    match offered {
         OfferResult::Accepted(lease) => await_outcome(job, lease, started_at, timeout_ms).await,
         OfferResult::Declined => leave_line_if_recalled(job),
         OfferResult::Unknown(_lease) => job.redispatch().await,
@@ -213,7 +215,7 @@ mod tests {
         fixture.cancel(job.work).await;
         matching.recall(job.work.session, job.work.step);
         assert!(matching.is_tracked(&job.work));
-        let permit = fixture.context.permits.acquire().await;
+        let permit = fixture.context.permits.acquire(&job).await;
         let ran = Box::pin(work::run(&job, Timestamp(0), Some(Placement::Adopted(lease)), permit));
         tokio::time::timeout(TIMEOUT, ran).await.expect("the job ends");
         assert!(!matching.is_tracked(&job.work));
@@ -226,7 +228,7 @@ mod tests {
         let (work, matching) = (fixture.start_task(1).await, &fixture.context.services.workers.matching);
         let job = Job::new(Arc::clone(&fixture.context), work);
         let Ok(Plan::Assign(assignment, rank)) =
-            steps::plan(&job, &mut fixture.context.permits.acquire().await).await
+            steps::plan(&job, &mut fixture.context.permits.acquire(&job).await).await
         else {
             panic!("the task has no assignment")
         };
@@ -244,7 +246,7 @@ mod tests {
         let (work, matching) = (fixture.start_task(1).await, &fixture.context.services.workers.matching);
         matching.record_loss(&work);
         let job = Job::new(Arc::clone(&fixture.context), work);
-        Box::pin(work::run(&job, Timestamp(0), None, fixture.context.permits.acquire().await)).await;
+        Box::pin(work::run(&job, Timestamp(0), None, fixture.context.permits.acquire(&job).await)).await;
         assert_eq!(matching.steps_without_lease(fixture.group().shard()), []);
         fixture.stop().await;
     }

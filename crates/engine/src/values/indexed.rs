@@ -11,8 +11,8 @@ use offload::{INLINE_BYTES_MAX, offload};
 use parking_lot::Mutex;
 use quick_cache::{Weighter, sync::Cache};
 
-/// Size of all cached texts, in bytes: enough for two of the largest. An index adds four bytes for each member of the
-/// long lists and objects that were looked into.
+/// Size of all cached texts, in bytes: enough for two of the largest, or for one on a small node. An index adds four
+/// bytes for each member of the long lists and objects that were looked into.
 const CACHE_BYTES: u64 = 144 << 20;
 /// So few that the cache does not divide its memory into parts, of which none would have room for a large value.
 const VALUES_EXPECTED: usize = 32;
@@ -20,8 +20,9 @@ const VALUES_EXPECTED: usize = 32;
 const SHORT_BYTES_MAX: usize = 1 << 10;
 
 /// By stored form, which is the text itself or names its chunks by their hashes. So no entry is ever out of date.
-static CACHE: LazyLock<Cache<Bytes, Arc<Indexed>, Size>> =
-    LazyLock::new(|| Cache::with_weighter(VALUES_EXPECTED, CACHE_BYTES, Size));
+static CACHE: LazyLock<Cache<Bytes, Arc<Indexed>, Size>> = LazyLock::new(|| {
+    Cache::with_weighter(VALUES_EXPECTED, headroom::scaled(CACHE_BYTES).max(CACHE_BYTES / 2), Size)
+});
 
 #[derive(Clone)]
 struct Size;

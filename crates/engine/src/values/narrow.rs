@@ -1,5 +1,6 @@
 //! Gives a step only the parts of its variables that its texts name, so that its cost does not depend on the rest.
 
+mod lookup;
 #[cfg(test)]
 mod tests;
 
@@ -16,13 +17,12 @@ use quick_cache::{Weighter, sync::Cache};
 use serde_json::{Value, json};
 use workflow::{
     evaluate, plain,
-    selection::{Key, Path, SHAPE, Shape},
+    selection::{Path, SHAPE, Shape},
 };
 
+use self::lookup::Lookup;
 use super::{Error, JsonWriter, Part, Values, indexed::unquoted};
 
-/// Maximum size of a value that names a member of another, in bytes. With a longer one, all members are read.
-const KEY_BYTES_MAX: usize = 4 << 10;
 /// Approximate memory for the paths of texts, in bytes.
 const PATHS_BYTES: u64 = 32 << 20;
 /// Number of texts for which the cache of paths is laid out.
@@ -33,7 +33,7 @@ type Paths = Option<Arc<[Path]>>;
 
 /// By whether the text is a template, and the text.
 static PATHS: LazyLock<Cache<(bool, String), Paths, Size>> =
-    LazyLock::new(|| Cache::with_weighter(TEXTS_EXPECTED, PATHS_BYTES, Size));
+    LazyLock::new(|| Cache::with_weighter(TEXTS_EXPECTED, headroom::scaled(PATHS_BYTES), Size));
 
 #[derive(Clone)]
 struct Size;
@@ -149,10 +149,10 @@ impl<'a, R: Read> Values<'a, R> {
         if let Some(texts) = copied {
             return Ok(Prepared::Answered(EvalResponse::Texts(texts)));
         }
-        let mut wanted = Wanted::default();
+        let (mut wanted, lookup) = (Wanted::default(), Lookup::new(self, &root));
         for text in texts {
             match paths(matches!(request, EvalRequest::Render(_)), text) {
-                Some(paths) => paths.iter().try_for_each(|path| self.want(&root, path, &mut wanted))?,
+                Some(paths) => paths.iter().for_each(|path| lookup.want(path, 0, &mut wanted)),
                 None => wanted.is_whole = true,
             }
         }
@@ -168,54 +168,14 @@ impl<'a, R: Read> Values<'a, R> {
         Ok(Prepared::Variables(json.text))
     }
 
-    fn want(&self, root: &Part<'a>, path: &Path, mut wanted: &mut Wanted) -> Result<(), Error> {
-        for key in &path.keys {
-            let Some(member) = self.member_for(root, key)? else {
-                wanted.is_whole = true;
-                return Ok(());
-            };
-            wanted = wanted.members.entry(member).or_default();
-        }
-        wanted.is_whole |= path.is_whole;
-        Ok(())
-    }
-
-    /// The member that a key names; `None` if it is for the library to say what the key means.
-    fn member_for(&self, root: &Part<'a>, key: &Key) -> Result<Option<Member>, Error> {
-        let keys = match key {
-            Key::Name(name) => return Ok(Some(Member::Name(name.clone()))),
-            Key::Position(position) => return Ok(Some(Member::Position(*position))),
-            Key::Computed(keys) => keys,
-        };
-        let Some(part) = self.at_path(root, keys)? else { return Ok(None) };
-        let mut json = JsonWriter::bounded(KEY_BYTES_MAX);
-        let value = self
-            .write_part(&part, &mut json)
-            .ok()
-            .and_then(|()| serde_json::from_slice::<Value>(&json.text).ok());
-        Ok(match value {
-            Some(Value::String(name)) => Some(Member::Name(name)),
-            Some(number) => {
-                number.as_i64().and_then(|number| usize::try_from(number).ok()).map(Member::Position)
-            }
-            None => None,
-        })
-    }
-
-    fn at_path(&self, root: &Part<'a>, keys: &[Key]) -> Result<Option<Part<'a>>, Error> {
+    fn at_plain_path(&self, root: &Part<'a>, text: &str) -> Result<Option<Part<'a>>, Error> {
+        let Some(names) = plain::path(text) else { return Ok(None) };
         let mut part = root.clone();
-        for key in keys {
-            let Some(member) = self.member_for(root, key)? else { return Ok(None) };
-            let Some(inner) = self.open(part)?.member(&member) else { return Ok(None) };
+        for name in names {
+            let Some(inner) = self.open(part)?.member(&Member::Name(name.to_owned())) else { return Ok(None) };
             part = inner;
         }
         Ok(Some(part))
-    }
-
-    fn at_plain_path(&self, root: &Part<'a>, text: &str) -> Result<Option<Part<'a>>, Error> {
-        let Some(names) = plain::path(text) else { return Ok(None) };
-        let keys: Vec<Key> = names.into_iter().map(|name| Key::Name(name.to_owned())).collect();
-        self.at_path(root, &keys)
     }
 
     /// Makes the members of a value available.

@@ -42,7 +42,7 @@ type Conversations = Cache<(SessionId, Digest), Conversation, Size>;
 
 fn conversations() -> Conversations {
     let mut options = OptionsBuilder::new();
-    options.estimated_items_capacity(CONVERSATIONS_EXPECTED).weight_capacity(CACHE_BYTES);
+    options.estimated_items_capacity(CONVERSATIONS_EXPECTED).weight_capacity(headroom::scaled(CACHE_BYTES));
     match options.hot_allocation(CACHE_HOT_SHARE).build() {
         Ok(options) => {
             Cache::with_options(options, Size, DefaultHashBuilder::default(), DefaultLifecycle::default())
