@@ -63,7 +63,7 @@ pub use rewrite::{Census, Pace, Rewrite, Work};
 pub use set_aside::{Rejoin, SetAside, orphans_file};
 pub use shard_sizes::ShardSize;
 pub use snapshot::{Exported, Import, row_checksum};
-pub use state::{FLUSH_BYTES, StateDb, StateOptions};
+pub use state::{StateDb, StateOptions, flush_bytes};
 pub use view::{Latest, View};
 
 /// Free bytes on the file system that holds `path`.

@@ -38,8 +38,6 @@ use crate::{
 const FLUSHED_TABLES: i32 = 16;
 /// Target size in bytes of the tables below level 0.
 const TABLE_BYTES: u64 = 8 << 20;
-/// Unflushed bytes at which a node should call [`StateDb::flush`].
-pub const FLUSH_BYTES: u64 = 64 << 20;
 /// Size in bytes of the level that takes in the tables of level 0. These are compacted once they are larger than that.
 const FIRST_LEVEL_BYTES: u64 = 64 << 20;
 /// How much larger each level is than the one above it.
@@ -331,12 +329,18 @@ impl StateDb {
     }
 }
 
+/// Unflushed bytes at which a node should call [`StateDb::flush`].
+#[must_use]
+pub fn flush_bytes() -> u64 {
+    headroom::scaled(64 << 20)
+}
+
 fn db_options(options: &StateOptions) -> Options {
     let mut db_options = Options::default();
     db_options.create_if_missing(true);
     // Larger than what a node lets accumulate, or RocksDB would flush first, and the node right afterwards: every other
     // table would be tiny.
-    db_options.set_write_buffer_size(usize::try_from(FLUSH_BYTES / 2 * 3).unwrap_or(usize::MAX));
+    db_options.set_write_buffer_size(usize::try_from(flush_bytes() / 2 * 3).unwrap_or(usize::MAX));
     db_options.set_max_write_buffer_number(4);
     db_options.set_max_manifest_file_size(32 << 20);
     db_options.set_compression_type(DBCompressionType::Lz4);

@@ -9,7 +9,7 @@ use std::{
 };
 
 use ids::ShardId;
-use storage::{Directory, FLUSH_BYTES, LogDb, StateDb};
+use storage::{Directory, LogDb, StateDb};
 use tokio::sync::watch;
 
 use crate::{
@@ -240,7 +240,8 @@ pub(crate) async fn flush_loop(watcher: Watcher) {
     let (mut last, mut replica) = (tokio::time::Instant::now(), 0);
     loop {
         tick.tick().await;
-        if last.elapsed() < watcher.flush_interval && watcher.state.unflushed_bytes() < FLUSH_BYTES {
+        if last.elapsed() < watcher.flush_interval && watcher.state.unflushed_bytes() < storage::flush_bytes()
+        {
             continue;
         }
         last = tokio::time::Instant::now();

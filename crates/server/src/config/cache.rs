@@ -6,6 +6,10 @@ use engine::{CachePolicy, RoleCachePolicy};
 use providers::CacheOptions;
 use serde::{Deserialize, Serialize};
 
+use super::capacity::cache_bytes;
+
+const MEMORY_MIB: u64 = 64;
+
 /// Cache of model answers.
 ///
 /// By default, only answers to agents with `temperature: 0` are used again. `cache` in an agent overrides this, and so
@@ -14,8 +18,9 @@ use serde::{Deserialize, Serialize};
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, default)]
 pub struct Cache {
-    /// Memory for answers in MiB, up to 65,536. 0 turns the cache off. Default: 64.
-    pub memory_mib: u64,
+    /// Memory for answers in MiB, up to 65,536. 0 turns the cache off. Default: 64, or less below 4 GiB of memory.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub memory_mib: Option<u64>,
     /// Maximum size of an answer in KiB, up to 1,024. Larger ones are not stored. Default: 256.
     pub answer_kib_max: u64,
     /// Seconds for which an answer is used. Default: 7,200, which is 2 hours.
@@ -43,7 +48,7 @@ pub struct RoleCache {
 impl Default for Cache {
     fn default() -> Self {
         Self {
-            memory_mib: 64,
+            memory_mib: None,
             answer_kib_max: 256,
             max_age_seconds: 7_200,
             shared_max_age_seconds: None,
@@ -54,10 +59,11 @@ impl Default for Cache {
 
 impl Cache {
     pub(super) fn check(&self) -> Result<(), String> {
-        if self.memory_mib > 65_536 || !(1..=1_024).contains(&self.answer_kib_max) {
+        let memory_mib = self.memory_mib.unwrap_or(MEMORY_MIB);
+        if memory_mib > 65_536 || !(1..=1_024).contains(&self.answer_kib_max) {
             return Err(format!(
                 "[cache] needs memory_mib up to 65536 and answer_kib_max from 1 to 1024; found {} and {}",
-                self.memory_mib, self.answer_kib_max
+                memory_mib, self.answer_kib_max
             ));
         }
         Ok(())
@@ -65,7 +71,7 @@ impl Cache {
 
     pub(crate) fn options(&self) -> CacheOptions {
         CacheOptions {
-            bytes: self.memory_mib << 20,
+            bytes: cache_bytes(self.memory_mib, MEMORY_MIB),
             answer_bytes_max: self.answer_kib_max << 10,
             shared_max_age: self.shared_max_age_seconds.map(|seconds| Duration::from_secs(seconds.get())),
         }

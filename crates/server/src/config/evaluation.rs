@@ -17,7 +17,7 @@ pub struct Evaluation {
     pub memory_mib: u64,
     /// CPU time per evaluation in milliseconds, 10 to 60,000. Default: 1,000.
     pub cpu_ms: u64,
-    /// Concurrent evaluations, 1 to 64. Default: 0, which means one per core, up to 4.
+    /// Concurrent evaluations, 1 to 64. Default: 0, which means one per core, up to 4, and fewer on a small node.
     pub processes: usize,
 }
 
@@ -46,9 +46,9 @@ impl Evaluation {
         let limits =
             evaluator::Limits { memory: self.memory_mib << 20, cpu: Duration::from_millis(self.cpu_ms) };
         let mut options = evaluator::Options::of_this_program(limits);
-        if self.processes > 0 {
-            options.children = self.processes;
-        }
+        // At least two if there are cores for them, so that one slow text does not hold up all others.
+        let fitting = usize::try_from(headroom::scaled(4).max(2)).unwrap_or(usize::MAX);
+        options.children = if self.processes > 0 { self.processes } else { options.children.min(fitting) };
         options
     }
 }

@@ -12,8 +12,9 @@ use super::Provider;
 #[serde(deny_unknown_fields, default)]
 pub struct Memory {
     /// Memory for the indexes of the namespaces searched last, in MiB. An index takes about as much as the texts in it;
-    /// the two large ones searched last are kept even if they do not fit. Default: 256.
-    pub index_mib: u64,
+    /// the two large ones searched last are kept even if they do not fit. Default: 256, or less below 4 GiB of memory.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub index_mib: Option<u64>,
     /// `provider/model` that turns texts into vectors, for searches by meaning. Without it, searches are by words.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub embed: Option<String>,
@@ -28,7 +29,7 @@ pub struct Memory {
 
 impl Default for Memory {
     fn default() -> Self {
-        Self { index_mib: 256, embed: None, redis_above: 10_000, redis_plaintext: false }
+        Self { index_mib: None, embed: None, redis_above: 10_000, redis_plaintext: false }
     }
 }
 

@@ -64,6 +64,7 @@ pub use audit::{Audit, AuditFile, AuditHttps};
 pub use backup::Backup;
 pub use cache::{Cache, RoleCache};
 pub use capacity::Capacity;
+pub(crate) use capacity::cache_bytes;
 pub use certificates::{Tls, TlsClients, TlsVersion};
 pub use dashboard::Dashboard;
 pub use draft::Origins;

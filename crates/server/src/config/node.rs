@@ -89,8 +89,9 @@ pub struct Node {
     /// Maximum rate in MiB per second at which this node receives snapshots, 1 to 100,000. The limit leaves its
     /// peers capacity for clients. Default: 32.
     pub intake_mib_per_second: u64,
-    /// Block cache in MiB. Default: 64.
-    pub block_cache_mib: usize,
+    /// Block cache in MiB. Default: 64, or less below 4 GiB of memory.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub block_cache_mib: Option<u64>,
     /// Seconds for which the node keeps serving after SIGTERM while it reports that it is not ready, so that load
     /// balancers notice before it closes its ports; 0 to 600. `drain_seconds` begin afterwards. Default: 0.
     pub lame_duck_seconds: u64,
@@ -139,7 +140,7 @@ impl Default for Node {
             flush_seconds: 30,
             log_entries_kept: 1_000,
             intake_mib_per_second: 32,
-            block_cache_mib: 64,
+            block_cache_mib: None,
             lame_duck_seconds: 0,
             drain_seconds: 300,
             sweep_seconds: 3_600,

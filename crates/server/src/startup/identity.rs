@@ -317,7 +317,8 @@ pub(super) fn node_options(
         acts: partner.map_or_else(|| watch::channel(Permission::UNLIMITED).1, Partner::acts),
         log_bytes_kept: config.partner.as_ref().map(|partner| partner.log_kept_mib << 20),
         intake_bytes_per_second: config.node.intake_mib_per_second << 20,
-        block_cache_bytes: config.node.block_cache_mib << 20,
+        block_cache_bytes: usize::try_from(crate::config::cache_bytes(config.node.block_cache_mib, 64))
+            .unwrap_or(usize::MAX),
         encryption: encryption(config)?,
         observer: Arc::new(()),
     })

@@ -85,6 +85,7 @@ impl Server {
         on_wait: fn(&str),
     ) -> Result<Option<Self>, StartError> {
         config.check()?;
+        config.capacity.size_headroom();
         config.open_secrets(&redactor).map_err(StartError::Secret)?;
         if cancel.run_until_cancelled(config.load_secrets()).await.is_none() {
             return Ok(None);

@@ -270,7 +270,7 @@ pub(super) async fn services(
     let embedder = vendors::embedder(config, &router, &recorder);
     let above = config.memory.redis_above;
     let shared = redis.map(|redis| SharedVectors { redis: Arc::clone(redis), cluster, above });
-    let mut memory = Memory::new(config.memory.index_mib << 20, embedder, shared);
+    let mut memory = Memory::new(config::cache_bytes(config.memory.index_mib, 256), embedder, shared);
     if config.encryption.is_some() && !config.memory.redis_plaintext {
         memory = memory.withholding_vectors();
     }
@@ -293,6 +293,7 @@ pub(super) async fn services(
         files,
         admission: Arc::default(),
         backlog: Arc::default(),
+        step_memory: Arc::default(),
         tenants: Arc::default(),
         tools,
     })

@@ -246,7 +246,7 @@ fn options() -> Options {
     let mut options = Options::default();
     options.create_if_missing(true);
     // Entries are purged long before this much is written, so most never reach a table file.
-    options.set_write_buffer_size(64 << 20);
+    options.set_write_buffer_size(usize::try_from(headroom::scaled(64 << 20)).unwrap_or(usize::MAX));
     options.set_max_write_buffer_number(4);
     // A sync that extends a file costs about twice as much as one that overwrites it. RocksDB reuses write-ahead logs
     // once it has filled two, so syncs are slower for the first 128 MiB after every start.

@@ -102,11 +102,7 @@ fn to_f64(count: usize) -> f64 {
 /// Share of the available memory in use: of the control group's limit, or of the machine's memory if that is less.
 #[expect(clippy::cast_precision_loss, reason = "bytes of memory, far below 2^53")]
 fn memory_share() -> Option<f64> {
-    use procfs::Current as _;
-    let of_group = std::fs::read_to_string("/sys/fs/cgroup/memory.max").ok();
-    let of_group = of_group.and_then(|limit| limit.trim().parse().ok());
-    let limit = of_group.unwrap_or(u64::MAX).min(procfs::Meminfo::current().ok()?.mem_total);
-    Some(memory_bytes()? as f64 / limit as f64)
+    Some(memory_bytes()? as f64 / headroom::machine_bytes() as f64)
 }
 
 #[cfg(test)]

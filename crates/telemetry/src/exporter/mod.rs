@@ -148,6 +148,7 @@ fn snapshot(
     counters.collect(&mut snapshot, exporter.is_some_and(|exporter| exporter.by_tenant), leader.as_deref());
     load::aliases(&mut snapshot, exporter);
     process::collect(&mut snapshot);
+    process::headroom(&mut snapshot);
     replicas::shards(&mut snapshot, node);
     replicas::placement(&mut snapshot, node);
     replicas::databases(&mut snapshot, node);
