@@ -143,6 +143,7 @@ pub use spend::{
 pub use steps::child_of;
 pub use tables::{
     Key, MemoryTables, MemoryTimerKind, Observation, ObservedSession, Read, Row, Tables, TimerKind,
+    rows_in_pages,
 };
 pub use tally::{TALLIED_PER_COMMAND, Tally, TallyCursor, read_tally, tally_cursor, tenants_with_tally};
 pub use tenant::{

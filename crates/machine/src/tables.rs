@@ -429,11 +429,20 @@ pub trait Read {
 
 /// The rows of a range in key order, read a page at a time.
 pub(crate) fn rows(tables: &impl Read, keys: Range<Key>) -> impl Iterator<Item = (Key, Row)> {
-    const PAGE_ROWS: usize = 512;
+    rows_in_pages(tables, keys, 512)
+}
+
+/// The rows of a range in key order. Each scan reads `page_rows` of them, and happens only when they are needed.
+pub fn rows_in_pages(
+    tables: &impl Read,
+    keys: Range<Key>,
+    page_rows: usize,
+) -> impl Iterator<Item = (Key, Row)> {
+    assert!(page_rows > 0, "a page has rows");
     let mut next = Some(keys.start);
     let pages = core::iter::from_fn(move || {
-        let mut page = tables.scan(&next.take()?, &keys.end, PAGE_ROWS + 1);
-        if page.len() > PAGE_ROWS {
+        let mut page = tables.scan(&next.take()?, &keys.end, page_rows + 1);
+        if page.len() > page_rows {
             next = page.pop().map(|(key, _)| key);
         }
         Some(page)

@@ -32,6 +32,7 @@ mod memory;
 mod names;
 pub mod openai;
 pub mod orphans;
+mod pages;
 mod questions;
 mod queues;
 mod quotas;

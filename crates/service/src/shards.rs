@@ -13,7 +13,7 @@ use machine::{Command, Key, Outcome, Read as _, Row, ScheduleUpdate};
 use mesh::Mesh;
 use storage::View;
 
-use crate::errors;
+use crate::{errors, pages};
 
 /// How long a request waits for another cluster.
 const COPY_TIMEOUT: Duration = Duration::from_secs(15);
@@ -156,17 +156,10 @@ impl Shards {
         (after, limit): (Option<&str>, usize),
         read: impl Fn(&View<'_>, (Key, Row)) -> Option<(String, T)>,
     ) -> Result<(Vec<T>, Option<String>)> {
-        let from = after.map_or_else(String::new, |after| format!("{after}\0"));
-        let (from, to) = (key(tenant.to_owned(), from), key(format!("{tenant}\0"), String::new()));
-        let mut found = Vec::new();
-        for group in self.read_all().await? {
-            let view = group.view();
-            found.extend(view.scan(&from, &to, limit + 1).into_iter().filter_map(|row| read(&view, row)));
-            view.check().map_err(errors::storage)?;
-        }
-        found.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
-        let last = found.get(limit).and_then(|_| found.get(limit - 1)).map(|(name, _)| name.clone());
-        Ok((found.into_iter().take(limit).map(|(_, of)| of).collect(), last))
+        let views: Vec<View<'_>> = self.read_all().await?.into_iter().map(Group::view).collect();
+        let page = pages::merged(&views, pages::names_after(key, tenant, after), limit, read);
+        views.iter().try_for_each(View::check).map_err(errors::storage)?;
+        Ok(page)
     }
 }
 
