@@ -89,12 +89,16 @@ definitions:
 
   limits:
     description: >-
-      The budget of a session together with its descendants. 0 means no limit. If a start sets a limit too, the lower
+      The budget of a session together with its descendants. 0 sets no limit. If a start sets a limit too, the lower
       one counts. `recover` does not apply to a session that has reached a limit.
     type: object
     additionalProperties: false
     properties:
-      steps: {type: integer, minimum: 0, default: 0, description: "Steps that are started, without their retries."}
+      steps:
+        type: integer
+        minimum: 0
+        default: 0
+        description: Steps that are started, without their retries. With 0, each session may start 1,000,000 itself.
       tokens: {type: integer, minimum: 0, default: 0, description: Tokens that all model calls send and receive.}
       cost_usd:
         type: number

@@ -244,7 +244,7 @@ pub struct Recover {
 /// Budget limits of a session. 0 means no limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct SessionLimits {
-    /// Steps started, excluding retries.
+    /// Steps started, excluding retries. Since feature level 5, 0 means [`crate::limits::SESSION_STEPS_DEFAULT`].
     pub steps: u32,
     /// Tokens sent and received by all model calls.
     pub tokens: u64,

@@ -36,6 +36,9 @@ pub const MAP_PARALLEL_MAX: u16 = 256;
 /// Steps of a session that may be unfinished at once. Nested maps multiply them. The compiler checks this.
 pub const WIDTH_MAX: u64 = 100_000;
 
+/// Steps that a session may start, unless its limits say otherwise. Since feature level 5.
+pub const SESSION_STEPS_DEFAULT: u32 = 1_000_000;
+
 /// Iterations per loop.
 pub const LOOP_ITERATIONS_MAX: u32 = 10_000;
 

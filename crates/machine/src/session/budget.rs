@@ -79,6 +79,22 @@ fn millis(from: Timestamp, to: Timestamp) -> u64 {
 }
 
 impl<T: Tables> Update<'_, T> {
+    /// Gives a session without a limit of steps one, once it has used the default. From then on, that limit fails or
+    /// pauses the session, and can be raised, like any other. Before, the steps of descendants do not count.
+    ///
+    /// Only sessions that were started or copied at level 5 have `keys`. Others, and replays of them, go on as before.
+    pub(crate) fn limit_steps_by_default(&mut self) {
+        let row = &mut self.row;
+        if row.usage.steps >= limits::SESSION_STEPS_DEFAULT && row.limits.steps == 0 && row.keys.is_some() {
+            // Renewals of a task may have taken it beyond the default.
+            row.limits.steps = row.usage.steps;
+            // An earlier raise of another limit must not make this one pass for a raise.
+            if let Some(first) = row.tree.as_mut().and_then(|tree| tree.first_limits.as_mut()) {
+                first.steps = row.usage.steps;
+            }
+        }
+    }
+
     /// Decides whether the work of a step is held back instead of given out.
     pub(crate) fn holds_back(&mut self) -> bool {
         if !self.row.is_guarded() {

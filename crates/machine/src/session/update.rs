@@ -194,6 +194,7 @@ impl<'a, T: Tables> Update<'a, T> {
             return;
         }
         let row = StepRow { ready_at: self.now, ..StepRow::blocked(0) };
+        self.limit_steps_by_default();
         if let Some(failure) = self.limit_reached(true) {
             self.fail_step_and_session(step, row, failure);
             return;

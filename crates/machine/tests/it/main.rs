@@ -20,6 +20,7 @@ mod schedules;
 mod script;
 mod spend;
 mod stages;
+mod step_limit;
 mod task_waits;
 mod tasks;
 mod tenants;
