@@ -67,9 +67,8 @@ pub async fn start_all<L: Future<Output = Option<String>>, F: Future<Output = Re
     if uri.query().is_some_and(|query| !query.is_empty()) {
         return Err(ApiError::invalid("query: a batch takes no parameters"));
     }
-    let body = body?;
-    let (body, inputs) = offload(body.len(), || take_inputs(body))?;
-    let (BatchRequest { sessions }, inputs) = (parse(Ok(body))?, &inputs);
+    let (BatchRequest { sessions }, inputs) = read(&body?)?;
+    let inputs = &inputs;
     if sessions.len() > BATCH_STARTS_MAX {
         let detail = format!("sessions: expected at most {BATCH_STARTS_MAX}, found {}", sessions.len());
         return Err(ApiError::invalid(detail));
@@ -114,13 +113,23 @@ pub async fn start_all<L: Future<Output = Option<String>>, F: Future<Output = Re
     Ok(Json(BatchResults { results: results.into_iter().map(|(_, result)| result).collect() }))
 }
 
-/// Takes the inputs out of a large batch, by the places of their starts, so that only the rest is parsed.
-fn take_inputs(body: Bytes) -> Result<(Bytes, HashMap<usize, Bytes>), ApiError> {
-    let (mut rest, mut inputs, mut taken) = (Vec::new(), HashMap::new(), 0);
+/// Parses a batch. The inputs of a large or deep one are returned apart, by the places of their starts.
+fn read(body: &Bytes) -> Result<(BatchRequest, HashMap<usize, Bytes>), ApiError> {
     if body.len() <= BODY_BYTES_MAX {
-        return Ok((body, inputs));
+        match parse(Ok(body.clone())) {
+            // The batch around an input does not count towards its depth.
+            Err(_) if payload::depth(body) > workflow::json::DEPTH_MAX => {}
+            parsed => return Ok((parsed?, HashMap::new())),
+        }
     }
-    let list = payload::field(&body, "sessions").unwrap_or_default();
+    let (rest, inputs) = offload(body.len(), || take_inputs(body))?;
+    Ok((parse(Ok(rest))?, inputs))
+}
+
+/// Takes the inputs out of a batch, by the places of their starts, so that only the rest is parsed.
+fn take_inputs(body: &Bytes) -> Result<(Bytes, HashMap<usize, Bytes>), ApiError> {
+    let (mut rest, mut inputs, mut taken) = (Vec::new(), HashMap::new(), 0);
+    let list = payload::field(body, "sessions").unwrap_or_default();
     for (place, start) in payload::elements(&body[list.clone()]).enumerate().take(BATCH_STARTS_MAX + 1) {
         let offset = list.start + start.start;
         let Some(input) = payload::field(&body[offset..offset + start.len()], "input") else { continue };
@@ -133,7 +142,7 @@ fn take_inputs(body: Bytes) -> Result<(Bytes, HashMap<usize, Bytes>), ApiError> 
         inputs.insert(place, body.slice(offset + input.start..taken));
     }
     if rest.len() + body.len() - taken > BODY_BYTES_MAX {
-        return Err(too_large_without(&body, "input"));
+        return Err(too_large_without(body, "input"));
     }
     rest.extend_from_slice(&body[taken..]);
     Ok((rest.into(), inputs))

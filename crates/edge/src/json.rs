@@ -1,5 +1,7 @@
 //! JSON bodies. Those of axum need a feature of `serde_json` that is not safe for untrusted input.
 
+use std::{collections::BTreeMap, ops::Range};
+
 use api::{
     BODY_BYTES_MAX,
     error::{self, ApiError},
@@ -13,10 +15,15 @@ use axum::{
 use bytes::Bytes;
 use offload::offload;
 use serde::{Deserialize, Serialize};
-use workflow::payload::{self, Payload};
+use workflow::{
+    json::DEPTH_MAX,
+    payload::{self, Payload},
+};
 
 /// A value with a longer text is checked apart from its request.
 const PARSED_BYTES_MAX: usize = BODY_BYTES_MAX / 4;
+/// Stands for a value that is returned apart.
+const PLACEHOLDER: &[u8] = b"0";
 
 /// A response with a value as its body.
 pub struct Json<T>(pub T);
@@ -53,27 +60,86 @@ pub fn parse<T: for<'de> Deserialize<'de>>(body: Body) -> Result<T, ApiError> {
     workflow::json::parse(text.as_bytes()).map_err(|error| ApiError::from_json("body", &error))
 }
 
-/// Parses a body whose field `name` is a value. A large one is returned apart, and the field then has a placeholder.
+/// Parses a body whose field `name` is a value. A large or deep one is returned apart, and the field then has a
+/// placeholder.
 pub fn parse_with_value<T: for<'de> Deserialize<'de>>(
     body: Body,
     name: &str,
 ) -> Result<(T, Option<Payload>), ApiError> {
     let mut body = body?;
     if body.len() <= PARSED_BYTES_MAX {
-        return Ok((parse(Ok(body))?, None));
+        match parse(Ok(body.clone())) {
+            // The request around a value does not count towards its depth.
+            Err(_) if payload::depth(&body) > DEPTH_MAX => {}
+            parsed => return Ok((parsed?, None)),
+        }
     }
     offload(body.len(), || {
-        let range = payload::field(&body, name).filter(|range| range.len() > PARSED_BYTES_MAX);
+        let is_apart = |value: &[u8]| value.len() > PARSED_BYTES_MAX || payload::depth(value) >= DEPTH_MAX;
+        let range = payload::field(&body, name).filter(|range| is_apart(&body[range.clone()]));
         if body.len() - range.as_ref().map_or(0, ExactSizeIterator::len) > BODY_BYTES_MAX {
             return Err(too_large_without(&body, name));
         }
         let Some(range) = range else { return Ok((parse(Ok(body))?, None)) };
-        let request = parse(Ok([&body[..range.start], &b"0"[..], &body[range.end..]].concat().into()))?;
-        // With the only reference to the buffer, the value can be changed in place.
-        let text = std::mem::take(&mut body).slice(range);
-        let value = Payload::read(text).map_err(|error| ApiError::from_json(name, &error))?;
-        Ok((request, Some(value)))
+        lift(std::mem::take(&mut body), range, name)
     })
+}
+
+/// Like [`parse_with_value`] for a value within nested objects. The rest of the body may have any size.
+pub fn parse_with_value_at<T: for<'de> Deserialize<'de>>(
+    body: Body,
+    path: impl FnOnce(&[u8]) -> &'static [&'static str],
+) -> Result<(T, Option<Payload>), ApiError> {
+    let body = body?;
+    if body.len() <= PARSED_BYTES_MAX {
+        return Ok((parse(Ok(body))?, None));
+    }
+    offload(body.len(), move || {
+        let path = path(&body);
+        let range = path.iter().try_fold(0..body.len(), |outer, name| {
+            let inner = payload::field(&body[outer.clone()], name)?;
+            Some(outer.start + inner.start..outer.start + inner.end)
+        });
+        match range.filter(|range| range.len() > PARSED_BYTES_MAX) {
+            Some(range) => lift(body, range, &path.join(".")),
+            None => Ok((parse(Ok(body))?, None)),
+        }
+    })
+}
+
+/// Parses a body with a placeholder in a range, and checks the value that is there.
+fn lift<T: for<'de> Deserialize<'de>>(
+    body: Bytes,
+    range: Range<usize>,
+    name: &str,
+) -> Result<(T, Option<Payload>), ApiError> {
+    let request = parse(Ok([&body[..range.start], PLACEHOLDER, &body[range.end..]].concat().into()))?;
+    // With the only reference to the buffer, the value can be changed in place.
+    let text = body.slice(range);
+    drop(body);
+    Ok((request, Some(Payload::read(text).map_err(|error| ApiError::from_json(name, &error))?)))
+}
+
+/// The unchecked texts of some fields, by name.
+pub type LargeFields = BTreeMap<String, Bytes>;
+
+/// Parses an object. Its large lists and objects are returned apart, and their fields have placeholders.
+pub fn parse_apart<T: for<'de> Deserialize<'de>>(body: &Bytes) -> Result<(T, LargeFields), ApiError> {
+    let (mut rest, mut at, mut large) = (Vec::new(), 0, LargeFields::new());
+    for (key, value) in payload::fields(body) {
+        let Ok(name) = serde_json::from_slice::<String>(&body[key]) else { break };
+        if value.len() > PARSED_BYTES_MAX && matches!(body[value.start], b'[' | b'{') {
+            rest.extend_from_slice(&body[at..value.start]);
+            rest.extend_from_slice(PLACEHOLDER);
+            at = value.end;
+            large.insert(name, body.slice(value));
+        } else {
+            // The last field of a name counts.
+            large.remove(&name);
+        }
+    }
+    rest.extend_from_slice(&body[at..]);
+    Ok((parse(Ok(rest.into()))?, large))
 }
 
 /// The error for a body that is too large apart from the fields `name`. They may be missing because it is malformed.

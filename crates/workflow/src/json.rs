@@ -7,6 +7,9 @@ use serde::{
     de::{self, DeserializeSeed},
 };
 
+/// Maximum levels of lists and objects in a text. `serde_json` parses no more.
+pub const DEPTH_MAX: usize = 127;
+
 /// Why JSON was rejected.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -39,13 +42,21 @@ pub enum Error {
 ///
 /// An error of `serde_json`, or an integer that does not fit in 64 bits, with its position.
 pub fn parse<'t, T: Deserialize<'t>>(text: &'t [u8]) -> Result<T, Error> {
-    let parsed = serde_json::from_slice(text)?;
+    let parsed = serde_json::from_slice(text).map_err(name_depth)?;
     let Some(number) = long_number(text) else { return Ok(parsed) };
     let before = &text[..number.start];
     let line = before.iter().filter(|byte| **byte == b'\n').count() + 1;
     let column = before.iter().rev().take_while(|byte| **byte != b'\n').count() + 1;
     let digits = String::from_utf8_lossy(&text[number]).chars().take(30).collect::<String>();
     Err(Error::LongNumber { digits, line, column })
+}
+
+/// Replaces the library's error for a text that is nested too deeply, which names no limit.
+fn name_depth(error: serde_json::Error) -> serde_json::Error {
+    match error.to_string().strip_prefix("recursion limit exceeded") {
+        Some(position) => de::Error::custom(format!("more than {DEPTH_MAX} levels of nesting{position}")),
+        None => error,
+    }
 }
 
 /// Checks JSON like [`parse`], and returns it as values are stored: as `serde_json` writes it, without whitespace.

@@ -8,13 +8,11 @@ use machine::limits::VALUE_BYTES_MAX;
 use serde::de::{Error as _, IgnoredAny};
 use serde_json::Value;
 
-use crate::json::{self, Error};
+use crate::json::{self, DEPTH_MAX, Error};
 
 /// Up to this size, a text is rewritten as `serde_json` writes it. Release 0.3 did so with everything that it accepted,
 /// and the fingerprints of requests depend on it. A longer text only loses its whitespace, which needs no copy.
 const REWRITTEN_BYTES_MAX: usize = 4 << 20;
-/// As deep as `serde_json` parses a field of a request.
-const DEPTH_MAX: usize = 126;
 
 /// Levels of large objects in which small fields are looked for. Each level reads the text once more.
 const SELECTED_DEPTH_MAX: usize = 4;
@@ -216,6 +214,21 @@ fn token_end(text: &[u8], at: usize) -> usize {
     text.len()
 }
 
+/// The levels of lists and objects in a text.
+#[must_use]
+pub fn depth(text: &[u8]) -> usize {
+    let (mut at, mut depth, mut deepest) = (0, 0_usize, 0);
+    while let Some(byte) = text.get(at) {
+        match byte {
+            b'[' | b'{' => depth += 1,
+            b']' | b'}' => depth = depth.saturating_sub(1),
+            _ => {}
+        }
+        (at, deepest) = (token_end(text, at), deepest.max(depth));
+    }
+    deepest
+}
+
 /// Where the values directly within a list or object are, keys included. Malformed text has arbitrary ones.
 fn children(text: &[u8], bracket: u8) -> impl Iterator<Item = Range<usize>> {
     let first = text.len() - text.trim_ascii_start().len();
@@ -243,7 +256,7 @@ pub fn elements(text: &[u8]) -> impl Iterator<Item = Range<usize>> {
 }
 
 /// Where the keys of an object are, with their quotes, and their values. Any other text has none.
-pub(crate) fn fields(text: &[u8]) -> impl Iterator<Item = (Range<usize>, Range<usize>)> {
+pub fn fields(text: &[u8]) -> impl Iterator<Item = (Range<usize>, Range<usize>)> {
     let mut children = children(text, b'{');
     std::iter::from_fn(move || Some((children.next()?, children.next()?)))
 }
@@ -305,7 +318,18 @@ mod tests {
                 assert!(!check(&stripped).unwrap(), "{text}");
             }
         }
-        assert!(check(("[".repeat(127) + &"]".repeat(127)).as_bytes()).is_err());
+    }
+
+    #[test]
+    fn values_of_every_size_have_the_same_limit_of_depth() {
+        for len in [0, VALUE_BYTES_MAX, REWRITTEN_BYTES_MAX] {
+            let nested =
+                |levels| format!(r#"{}"]{}"{}"#, "[".repeat(levels), "x".repeat(len), "]".repeat(levels));
+            assert_eq!(depth(nested(DEPTH_MAX).as_bytes()), DEPTH_MAX);
+            Payload::read(nested(DEPTH_MAX).into()).unwrap();
+            let refused = Payload::read(nested(DEPTH_MAX + 1).into()).unwrap_err().to_string();
+            assert!(refused.starts_with("more than 127 levels of nesting at "), "{refused}");
+        }
     }
 
     #[test]

@@ -56,7 +56,8 @@ impl<T: DeserializeOwned> Reply<T> {
         if response.status() == StatusCode::NO_CONTENT {
             return Self::from_json(Value::Null);
         }
-        Self::from_json(response.json().await.context("cannot read the response")?)
+        let text = response.bytes().await.context("cannot read the response")?;
+        Self::from_json(super::parse_response(&text).context("cannot read the response")?)
     }
 }
 

@@ -94,7 +94,7 @@ impl Client {
             }
             let message = message.context("cannot parse an event")?;
             let Some(data) = message.data else { continue };
-            let value: Value = serde_json::from_str(&data).context("cannot parse an event")?;
+            let value = super::parse_response(data.as_bytes()).context("cannot parse an event")?;
             if value["type"] == "reset" {
                 event(Streamed::Reset, &value);
                 warn("another region has taken over without the last events: starting again");

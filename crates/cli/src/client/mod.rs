@@ -3,6 +3,7 @@
 mod call;
 mod certificate;
 mod events;
+mod json;
 mod server_events;
 mod stream;
 
@@ -25,6 +26,7 @@ pub(crate) use self::{
     call::{Call, Reply},
     certificate::CertificateFiles,
     events::Streamed,
+    json::parse_response,
 };
 
 /// How long to keep retrying after a connection is lost.

@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, ensure};
 use api::{approvals, events, sessions};
 use clap::Args;
-use serde_json::Value;
 
 use crate::{Remote, output, overwrite, values};
 
@@ -38,7 +37,7 @@ pub(super) async fn save(args: SaveArgs) -> anyhow::Result<()> {
         (None, Some(step)) => client.call(&approvals::VALUE).path(&args.id).path(step).text().await?,
         (None, None) => client.call(&sessions::OUTPUT).path(&args.id).text().await?,
     };
-    let value: Value = serde_json::from_str(&json).context("cannot read the value")?;
+    let value = crate::client::parse_response(json.as_bytes()).context("cannot read the value")?;
     let pointer = args.at.as_deref().unwrap_or_default();
     let part = value.pointer(pointer).with_context(|| {
         format!(
