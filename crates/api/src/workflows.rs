@@ -13,8 +13,13 @@ use crate::{
     operations::Operation,
 };
 
+/// Maximum number of applied workflows in a page.
+pub const PAGE_MAX: usize = 1_000;
+/// Maximum number of workflows of a tenant.
+pub const WORKFLOWS_MAX: usize = 100_000;
+
 /// Lists the tenant's workflows and the built-in ones.
-pub const LIST: Endpoint<(), (), WorkflowList> = Endpoint::new(Operation::ListWorkflows, |doc| {
+pub const LIST: Endpoint<ListQuery, (), WorkflowList> = Endpoint::new(Operation::ListWorkflows, |doc| {
     doc.summary("List workflows");
 });
 
@@ -38,11 +43,29 @@ pub const DELETE: Endpoint<(), (), Done> = Endpoint::new(Operation::DeleteWorkfl
 
 pub(crate) const ENDPOINTS: &[&dyn Describe] = &[&LIST, &APPLY, &GET, &DELETE];
 
-/// The workflows that a tenant can start.
+/// Selects a page of workflows.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ListQuery {
+    /// Page size, without the built-in workflows; values outside 1 to 1,000 are clamped.
+    #[serde(default = "whole_page")]
+    pub limit: usize,
+    /// `next_cursor` of the previous page.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cursor: Option<String>,
+}
+
+fn whole_page() -> usize {
+    PAGE_MAX
+}
+
+/// A page of the workflows that a tenant can start.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub struct WorkflowList {
-    /// The tenant's workflows by name, followed by the built-in ones.
+    /// The tenant's workflows by name. On the first page, the built-in ones follow them.
     pub workflows: Vec<WorkflowSummary>,
+    /// `cursor` for the next page; null on the last page.
+    pub next_cursor: Option<String>,
     /// The revision with which a router has deleted a workflow, by name. Absent if there is none.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub deleted: BTreeMap<String, u64>,

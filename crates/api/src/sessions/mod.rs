@@ -13,8 +13,8 @@ pub use self::{
     budget::{Budget, on_exceeded},
     pauses::{Pause, Raise, ResumeRequest},
     requests::{
-        CancelRequest, ListQuery, ReadQuery, RetryRequest, SessionQuery, SignalRequest, TEXT_CHARS_MAX,
-        default_limit, is_stale, parse_id,
+        CancelRequest, DescribeQuery, ListQuery, ReadQuery, RetryRequest, SessionQuery, SignalRequest,
+        TEXT_CHARS_MAX, default_limit, is_stale, parse_id,
     },
     responses::{
         Approvers, Audit, Charge, Circuit, Description, Failure, ModelUse, PendingStep, Progress, Session,
@@ -92,9 +92,10 @@ pub const FILE: Endpoint<(), (), ()> = Endpoint::new(Operation::GetResultFile, |
 });
 
 /// Explains what a session waits for.
-pub const DESCRIBE: Endpoint<(), (), Description> = Endpoint::new(Operation::DescribeSession, |doc| {
-    doc.summary("Explain why a session is not progressing");
-});
+pub const DESCRIBE: Endpoint<DescribeQuery, (), Description> =
+    Endpoint::new(Operation::DescribeSession, |doc| {
+        doc.summary("Explain why a session is not progressing");
+    });
 
 /// Verifies the events of a session.
 pub const AUDIT: Endpoint<(), (), Audit> = Endpoint::new(Operation::AuditSession, |doc| {

@@ -2,7 +2,7 @@
 
 use std::ops::Not;
 
-use ids::SessionId;
+use ids::{SessionId, StepId};
 use machine::{SessionStatus, limits};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -12,6 +12,24 @@ use crate::{
     error::{ApiError, Result},
     text::Text,
 };
+
+/// Selects a page of the steps that run or wait.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct DescribeQuery {
+    /// The `next_cursor` of the previous page.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<Text<StepId>>")]
+    pub cursor: Option<String>,
+}
+
+impl DescribeQuery {
+    /// The step with which the page begins.
+    pub fn first_step(&self) -> Result<StepId> {
+        let Some(cursor) = &self.cursor else { return Ok(StepId::default()) };
+        cursor.parse().map_err(|_| ApiError::invalid("cursor: expected the `next_cursor` of a previous page"))
+    }
+}
 
 /// Maximum length of the text that a list searches for.
 pub const TEXT_CHARS_MAX: usize = 256;

@@ -291,9 +291,12 @@ pub struct Description {
     pub summary: Summary,
     /// What the session waits for before it begins.
     pub queued: Option<String>,
-    /// The steps that run or wait.
+    /// The steps that run or wait, at most 1,000.
     #[serde(rename = "coming")]
     pub pending: Vec<PendingStep>,
+    /// `cursor` for further steps. Absent if there are none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub next_cursor: Option<String>,
     /// The model providers, as this node sees them. Empty without the right `cluster.read`.
     pub providers: Vec<Circuit>,
     /// Why this node accepts no writes, if so.

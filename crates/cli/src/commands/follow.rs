@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, io::IsTerminal as _, time::Duration};
 use api::{
     approvals::{APPROVE, ApproveRequest},
     events::Event,
-    sessions::{DESCRIBE, PendingStep},
+    sessions::{DESCRIBE, DescribeQuery, PendingStep},
 };
 use futures_util::{FutureExt as _, future::FusedFuture as _};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
@@ -143,9 +143,15 @@ async fn handle_waits(
 
 /// The steps that wait for an approval or a signal.
 async fn waits(client: &Client, id: &str) -> anyhow::Result<Vec<PendingStep>> {
-    let mut steps = client.call(&DESCRIBE).path(id).send_when_allowed().await?.body.pending;
-    steps.retain(|step| step.approval || step.signal.is_some());
-    Ok(steps)
+    let (mut steps, mut query) = (Vec::new(), DescribeQuery::default());
+    loop {
+        let page = client.call(&DESCRIBE).path(id).query(&query).send_when_allowed().await?.body;
+        steps.extend(page.pending.into_iter().filter(|step| step.approval || step.signal.is_some()));
+        query.cursor = page.next_cursor;
+        if query.cursor.is_none() {
+            return Ok(steps);
+        }
+    }
 }
 
 fn digest(step: &PendingStep) -> Option<String> {

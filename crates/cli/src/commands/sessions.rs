@@ -351,7 +351,7 @@ fn show(session: &Session) {
 
 async fn describe(id: &str, remote: &Remote) -> anyhow::Result<()> {
     let client = remote.client()?;
-    let Reply { body: described, json } = client.call(&sessions::DESCRIBE).path(id).send().await?;
+    let Reply { body: described, json } = super::pages::description(&client, id).await?;
     if remote.output == Format::Json {
         print_json(&json);
         return Ok(());

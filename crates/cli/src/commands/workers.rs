@@ -146,6 +146,13 @@ async fn stranded(remote: &Remote) -> anyhow::Result<ExitCode> {
     let mut stranded = Vec::new();
     for queue in &queues {
         stranded.extend(queue.stranded.iter().map(|session| Stranded { queue: &queue.queue, session }));
+        let (named, waiting) = (queue.stranded.len() as u64, queue.waiting);
+        if (1..waiting).contains(&named) {
+            let name = text(&queue.queue);
+            warn(&format!(
+                "{waiting} tasks wait in queue {name}; the {named} sessions listed may not be all"
+            ));
+        }
     }
     match remote.output {
         Format::Json => json(&serde_json::json!({"stranded": stranded})),

@@ -5,11 +5,11 @@ use std::{
     process::ExitCode,
 };
 
-use api::workflows::{APPLY, DELETE, GET, LIST, WorkflowQuery};
+use api::workflows::{APPLY, DELETE, GET, WorkflowQuery};
 use clap::Subcommand;
 
 use super::{
-    workflow_diff,
+    pages, workflow_diff,
     workflow_files::{compile_file, print_warnings, read_file},
     workflow_import,
 };
@@ -92,7 +92,7 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
             }
         }
         Command::List { remote } => {
-            let list = remote.client()?.call(&LIST).send().await?;
+            let list = pages::workflows(&remote.client()?).await?;
             match remote.output {
                 Format::Json => json(&list.json),
                 Format::Table | Format::Markdown => {

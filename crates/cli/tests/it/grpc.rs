@@ -53,7 +53,7 @@ async fn a_session_is_driven_over_grpc() {
 
     let id = started.id;
     node.until(&id, &["waiting"]).await;
-    let describe = api::DescribeSessionRequest { id: id.clone() };
+    let describe = api::DescribeSessionRequest { id: id.clone(), ..Default::default() };
     let described = client.describe_session(describe).await.unwrap().into_inner().json;
     let described: Value = serde_json::from_str(&described).unwrap();
     assert_eq!(
@@ -123,7 +123,8 @@ async fn workflows_and_budgets_over_grpc() {
     let source = "name: mine\nsteps:\n  - {id: a, value: '1'}\n  - {id: b, value: '2'}\n";
     let apply = api::ApplyWorkflowRequest { source: source.into() };
     let applied = client.apply_workflow(apply).await.unwrap().into_inner();
-    let list = client.list_workflows(api::ListWorkflowsRequest {}).await.unwrap().into_inner().workflows;
+    let list =
+        client.list_workflows(api::ListWorkflowsRequest::default()).await.unwrap().into_inner().workflows;
     let found = |name: &str| list.iter().find(|workflow| workflow.name == name).unwrap();
     let mine = found("mine");
     assert_eq!(

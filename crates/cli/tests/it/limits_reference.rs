@@ -55,6 +55,16 @@ fn sessions() -> Vec<Row> {
             "values of a session together, unless its workflow sets `limits.size`",
             size(limits::SESSION_BYTES_DEFAULT),
         ),
+        row(
+            "levels of lists and objects in a value; for MCP, OpenAI, schedules and memory, in the whole request",
+            count(workflow::json::DEPTH_MAX),
+        ),
+        row(
+            "steps that a session starts, unless it has `limits.steps`; `sessions resume --raise` adds more",
+            count(limits::SESSION_STEPS_DEFAULT),
+        ),
+        row("unfinished sessions", "as many as the disk holds and the node admits"),
+        row("reason of a cancellation", size(limits::MESSAGE_BYTES_MAX)),
         row("name; idempotency, lock or fairness key; key or value of a label", size(limits::NAME_BYTES_MAX)),
         row("labels of a session", count(limits::LABELS_MAX)),
         row("buffered signals of a session", count(limits::BUFFERED_SIGNALS_MAX)),
@@ -87,6 +97,8 @@ fn requests() -> Vec<Row> {
         ),
         row("events in a page", count(api::events::EVENTS_PAGE_MAX)),
         row("steps shown when a session is read", "1,000"),
+        row("steps in a page of `/describe`", "1,000"),
+        row("workflows, or tools of the MCP server, in a page", count(api::workflows::PAGE_MAX)),
         row("steps in a page of `/steps`", count(api::timeline::STEPS_PAGE_MAX)),
         row("events behind the spans or the profile of a session", "200,000"),
         row("time that a search for sessions takes in one request; a cursor continues it", "0.8 s"),
@@ -135,6 +147,10 @@ fn streams() -> Vec<Row> {
 fn workflows() -> Vec<Row> {
     vec![
         row("file", size(api::BODY_BYTES_MAX)),
+        row(
+            "workflows of a tenant; each further node can admit 1/64 more",
+            count(api::workflows::WORKFLOWS_MAX),
+        ),
         row("versions that a workflow keeps", count(limits::WORKFLOW_VERSIONS_MAX)),
         row("steps", count(limits::NODES_MAX)),
         row("levels of nesting", count(limits::NESTING_MAX)),
@@ -170,6 +186,7 @@ fn workflows() -> Vec<Row> {
 fn agents() -> Vec<Row> {
     vec![
         row("turns of an agent with tools, including the answer", count(limits::TURNS_MAX)),
+        row("reasoning of a model; keep-alives and other bytes of its vendor", "8 MiB; 32 MiB"),
         row("answer of a model", "1 MiB; of an unusable one, 256 KiB from both ends are kept"),
         row("tool calls in a turn", count(limits::CALLS_MAX)),
         row("one turn with its reasoning; longer reasoning is dropped", size(limits::TURN_BYTES_MAX)),

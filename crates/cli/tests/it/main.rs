@@ -54,6 +54,7 @@ mod large_tasks;
 mod large_values;
 mod ledger;
 mod limits_reference;
+mod lists;
 mod logs;
 mod mcp;
 mod memory;

@@ -1,7 +1,7 @@
 // Calls to the API of the node that served this page.
 
 import { EventSourceParserStream } from 'eventsource-parser/stream';
-import type { CallerStatus } from './api.generated';
+import type { CallerStatus, WorkflowList } from './api.generated';
 import { parse, stringify } from './json';
 
 export type Parameters = Record<string, string | number | boolean | string[] | null | undefined>;
@@ -78,6 +78,20 @@ export async function get<T>(url: string, signal?: AbortSignal, region?: string)
 export async function getExact<T>(url: string, signal?: AbortSignal): Promise<T> {
   return parse(await (await request(url, { signal })).text()) as T;
 }
+
+// The items of all pages of a list, from `cursor` on.
+export async function getAll<Page extends { next_cursor?: string | null }, Item>(
+  url: string,
+  itemsOf: (page: Page) => Item[],
+  signal?: AbortSignal,
+  cursor?: string | null,
+): Promise<Item[]> {
+  const page = await getExact<Page>(withQuery(url, { cursor }), signal);
+  return itemsOf(page).concat(page.next_cursor ? await getAll(url, itemsOf, signal, page.next_cursor) : []);
+}
+
+export const getWorkflows = (signal: AbortSignal): Promise<WorkflowList['workflows']> =>
+  getAll('/v1/workflows', (page: WorkflowList) => page.workflows, signal);
 
 // For a value that may be too large to be parsed on the thread of the page.
 export async function getBlob(url: string): Promise<Blob> {

@@ -112,8 +112,10 @@ impl SessionService for Service {
         request: Request<api::DescribeSessionRequest>,
     ) -> Reply<api::DescribeSessionResponse> {
         let caller = Arc::clone(self.caller(&request)?);
+        let api::DescribeSessionRequest { id, cursor } = request.into_inner();
+        let query = ::api::sessions::DescribeQuery { cursor: super::convert::optional(cursor) };
         let description =
-            self.gateway.sessions.reads.describe(&caller.tenant, parse_id(&request.into_inner().id)?).await?;
+            self.gateway.sessions.reads.describe(&caller.tenant, parse_id(&id)?, query.first_step()?).await?;
         let description = rights::visible(&caller, description);
         Ok(Response::new(api::DescribeSessionResponse { json: to_json(&description)? }))
     }
@@ -335,7 +337,7 @@ impl SessionService for Service {
         request: Request<api::ListWorkflowsRequest>,
     ) -> Reply<api::ListWorkflowsResponse> {
         let tenant = self.tenant(&request)?;
-        workflows::list(&self.gateway, &tenant).await
+        workflows::list(&self.gateway, &tenant, request.into_inner()).await
     }
 
     async fn get_workflow(&self, request: Request<api::GetWorkflowRequest>) -> Reply<api::Workflow> {

@@ -1,10 +1,10 @@
 //! Workflows over gRPC. Their methods belong to `SessionService`.
 
-use ::api::workflows::{AppliedWorkflow, Workflow};
+use ::api::workflows::{AppliedWorkflow, PAGE_MAX, Workflow};
 use proto::api;
 use tonic::{Request, Response};
 
-use super::Reply;
+use super::{Reply, convert::optional};
 use crate::{audit, pipeline::revision, state::Gateway};
 
 pub(super) async fn apply(
@@ -20,8 +20,14 @@ pub(super) async fn apply(
     Ok(Response::new(api::ApplyWorkflowResponse { name, definition, version, warnings }))
 }
 
-pub(super) async fn list(gateway: &Gateway, tenant: &str) -> Reply<api::ListWorkflowsResponse> {
-    let list = gateway.workflows.workflows(tenant).await?;
+pub(super) async fn list(
+    gateway: &Gateway,
+    tenant: &str,
+    request: api::ListWorkflowsRequest,
+) -> Reply<api::ListWorkflowsResponse> {
+    let limit = if request.limit == 0 { PAGE_MAX } else { request.limit as usize };
+    let list = gateway.workflows.workflows(tenant, optional(request.cursor).as_deref(), limit).await?;
+    let next_cursor = list.next_cursor.unwrap_or_default();
     let workflows = list.workflows.into_iter().map(|workflow| api::Workflow {
         name: workflow.name,
         definition: workflow.definition.map(|hash| hash.to_string()).unwrap_or_default(),
@@ -29,7 +35,7 @@ pub(super) async fn list(gateway: &Gateway, tenant: &str) -> Reply<api::ListWork
         built_in: workflow.built_in,
         source: String::new(),
     });
-    Ok(Response::new(api::ListWorkflowsResponse { workflows: workflows.collect() }))
+    Ok(Response::new(api::ListWorkflowsResponse { workflows: workflows.collect(), next_cursor }))
 }
 
 pub(super) async fn get(

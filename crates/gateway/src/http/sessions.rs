@@ -8,8 +8,8 @@ use std::sync::{
 use api::{
     ApiError, Done, WholeNumber,
     sessions::{
-        Audit, BatchResults, CancelRequest, Description, ListQuery, RetryRequest, SessionPage, SessionQuery,
-        SignalRequest, StartQuery, StartRequest, Started, durability, is_stale, parse_id,
+        Audit, BatchResults, CancelRequest, DescribeQuery, Description, ListQuery, RetryRequest, SessionPage,
+        SessionQuery, SignalRequest, StartQuery, StartRequest, Started, durability, is_stale, parse_id,
     },
 };
 use auth::Principal;
@@ -222,8 +222,10 @@ pub(super) async fn describe(
     State(gateway): State<Arc<Gateway>>,
     Caller(caller): Caller,
     Path(id): Path<String>,
+    query: Result<Query<DescribeQuery>, QueryRejection>,
 ) -> Reply<Json<Description>> {
-    let description = gateway.sessions.reads.describe(&caller.tenant, parse_id(&id)?).await?;
+    let description =
+        gateway.sessions.reads.describe(&caller.tenant, parse_id(&id)?, query?.first_step()?).await?;
     Ok(Json(rights::visible(&caller, description)))
 }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use api::{
     ApiError, Done,
-    workflows::{AppliedWorkflow, Workflow, WorkflowList, WorkflowQuery},
+    workflows::{AppliedWorkflow, ListQuery, Workflow, WorkflowList, WorkflowQuery},
 };
 use axum::{
     extract::{Path, Query, State, rejection::QueryRejection},
@@ -16,8 +16,17 @@ use crate::{audit, pipeline::revision, state::Gateway};
 
 type Reply<T> = Result<Json<T>, ApiError>;
 
-pub(super) async fn list(State(gateway): State<Arc<Gateway>>, Tenant(tenant): Tenant) -> Reply<WorkflowList> {
-    gateway.workflows.workflows(&tenant).await.map(Json)
+pub(super) async fn list(
+    State(gateway): State<Arc<Gateway>>,
+    Tenant(tenant): Tenant,
+    query: Result<Query<ListQuery>, QueryRejection>,
+) -> Reply<WorkflowList> {
+    let Query(ListQuery { limit, cursor }) = query?;
+    gateway
+        .workflows
+        .workflows(&tenant, cursor.as_deref().filter(|cursor| !cursor.is_empty()), limit)
+        .await
+        .map(Json)
 }
 
 pub(super) async fn get(

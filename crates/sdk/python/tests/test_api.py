@@ -226,6 +226,16 @@ def test_memory(orchestra_client):
     assert [namespace.name for namespace in memory.namespaces()] == ["copy"]
 
 
+def test_a_description_has_the_steps_of_all_pages(orchestra_client):
+    client = orchestra_client
+    steps = [{"id": f"w{number}", "after": [], "wait": {"signal": "never"}} for number in range(4)]
+    wide = {"id": "m", "map": {"items": "input", "parallel": 256, "steps": steps}}
+    client.apply_workflow(json.dumps({"name": "wide", "steps": [wide]}))
+    session = client.submit("wide", list(range(256))).id
+    until(lambda: len(client.describe(session)["coming"]) == 1024)
+    client.cancel(session)
+
+
 def test_schedules_workflows_budgets_and_queues(orchestra_node, orchestra_client):
     client = orchestra_client
     source = "{name: nightly, steps: [{id: a, value: input}]}"

@@ -348,7 +348,15 @@ export class Client {
 
   /** Says what a session is waiting for. */
   async describe(session: string): Promise<documents.Description> {
-    return parse((await this.#nodes.call("DescribeSession", { id: session })).json);
+    const read = async (cursor: string): Promise<documents.Description> =>
+      parse((await this.#nodes.call("DescribeSession", { id: session, cursor })).json);
+    const { next_cursor, ...description } = await read("");
+    for (let cursor = next_cursor; cursor; ) {
+      const page: documents.Description = await read(cursor);
+      description.coming = description.coming.concat(page.coming);
+      cursor = page.next_cursor;
+    }
+    return description;
   }
 
   /** Verifies the hash chain over the events of a session. */
@@ -453,7 +461,8 @@ export class Client {
 
   /** The workflows of the tenant and the built-in ones, without their sources. */
   async workflows(): Promise<Received<messages.Workflow>[]> {
-    return fromMessage("ListWorkflowsResponse", await this.#nodes.call("ListWorkflows", {})).workflows;
+    const pages = await Array.fromAsync(this.#nodes.pages("ListWorkflows", {}));
+    return pages.flatMap((page) => fromMessage("ListWorkflowsResponse", page).workflows);
   }
 
   async workflow(name: string): Promise<Received<messages.Workflow>> {

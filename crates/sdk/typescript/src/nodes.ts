@@ -23,7 +23,7 @@ const UPLOAD_RATE_MIN = 256;
 /** The fields of requests that decide how they are sent. */
 type Fields = Request<"StartSession"> & { payload_json?: string; value_json?: string };
 
-type List = "ListSessions" | "ListSchedules" | "ListNamespaces" | "ListRecords";
+type List = "ListSessions" | "ListSchedules" | "ListNamespaces" | "ListRecords" | "ListWorkflows";
 
 export interface CallOptions<Name extends MethodName> {
   signal?: AbortSignal;

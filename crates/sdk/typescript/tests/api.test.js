@@ -6,7 +6,7 @@ import { Client, currentTask, errors, OrchestraError, SessionFailed, TaskFailed,
 import { TestNode } from "orchestra-sdk/testing";
 import { z } from "zod";
 import { milliseconds } from "../dist/duration.js";
-import { limited, questionsOf, testNode } from "./support.js";
+import { limited, questionsOf, testNode, until } from "./support.js";
 
 const node = await testNode();
 const { client } = node;
@@ -195,6 +195,15 @@ test("a part is tried again, keeps the class of its error, or passes it unsaved"
   await session.result(limited());
   assert.deepEqual(runs, Array(2).fill([[true, "poor", 3], true, "at last", true, true]));
   assert.deepEqual(calls, ["kept", "plain", "flaky", "flaky", "flaky", "final", "unsaved", "unsaved"]);
+});
+
+test("a description has the steps of all pages", async () => {
+  const steps = [0, 1, 2, 3].map((number) => ({ id: `w${number}`, after: [], wait: { signal: "never" } }));
+  const map = { items: "input", parallel: 256, steps };
+  await client.applyWorkflow(JSON.stringify({ name: "wide", steps: [{ id: "m", map }] }));
+  const { id } = await client.submit("wide", [...Array(256).keys()]);
+  await until(async () => (await client.describe(id)).coming.length === 1_024);
+  await client.cancel(id);
 });
 
 test("durations have units", () => {

@@ -178,7 +178,8 @@ fn find_approval(
         }
     }
     let exists = |name: &str| {
-        name.parse::<StepId>().is_ok() || pending(view, id).iter().any(|step| values.path(*step) == name)
+        name.parse::<StepId>().is_ok()
+            || pending(view, id, StepId::default(), usize::MAX).iter().any(|step| values.path(*step) == name)
     };
     Err(match (name, &named[..]) {
         (_, [_, ..]) if matching.is_empty() => {

@@ -30,7 +30,7 @@ impl OpenAi {
             return Err(not_found(providers::NO_PROVIDER_ADVICE.to_owned()));
         }
         let name: String = name.chars().take(machine::limits::NAME_BYTES_MAX).collect();
-        let known = self.model_names(tenant).await?;
+        let known = self.model_names(tenant, api::workflows::PAGE_MAX).await?;
         let unknown = workflow::unknown("model", &name, known.iter().map(String::as_str));
         Err(not_found(format!(
             "{unknown}; GET /v1/models lists the roles, their models and the exposed workflows"
@@ -65,18 +65,20 @@ impl OpenAi {
             .ok_or_else(|| not_found(format!("the model of embeddings is `{model}`")))
     }
 
-    async fn model_names(&self, tenant: &str) -> Result<Vec<String>> {
+    async fn model_names(&self, tenant: &str, workflows_max: usize) -> Result<Vec<String>> {
         let roles = self.providers.roles();
         let links = roles.values().flatten().map(|link| format!("{}/{}", link.provider, link.model));
         let models: BTreeSet<String> = links.chain(self.embedding_model.clone()).collect();
-        let workflows = self.workflows.all_exposed(tenant, Exposure::OpenAi).await?;
+        let (workflows, _) =
+            self.workflows.all_exposed(tenant, Exposure::OpenAi, (None, workflows_max)).await?;
         let workflows = workflows.into_iter().map(|(name, _)| format!("workflow:{name}"));
         Ok(roles.keys().cloned().chain(models).chain(workflows).collect())
     }
 
-    /// The list of models.
+    /// The list of models. It is whole, because OpenAI's has no cursor.
     pub async fn list_models(&self, tenant: &str) -> Result<Value> {
-        let models: Value = self.model_names(tenant).await?.iter().map(|name| described(name)).collect();
+        let models: Value =
+            self.model_names(tenant, usize::MAX).await?.iter().map(|name| described(name)).collect();
         Ok(json!({"object": "list", "data": models}))
     }
 

@@ -5,7 +5,7 @@ use api::{
     sessions::{Circuit, Description, PendingStep},
 };
 use engine::values::Values;
-use ids::SessionId;
+use ids::{SessionId, StepId};
 use machine::{Key, QueuedRow, Read, Row, SessionRow, StepStatus};
 use tokio::task::block_in_place;
 
@@ -13,7 +13,7 @@ use super::Reads;
 use crate::{
     approvals::{SHOWN_BYTES_MAX, approvers, questions, shown::read_shown},
     errors,
-    session_store::{checked, owned, pending, report_durability},
+    session_store::{STEPS_MAX, checked, owned, pending, report_durability},
     show::{self, failure_of, needs, unusable_answer, waits_for},
 };
 
@@ -21,14 +21,14 @@ use crate::{
 const AHEAD_MAX: usize = 1_000;
 
 impl Reads {
-    /// Why a session is not moving.
-    pub async fn describe(&self, tenant: &str, id: SessionId) -> Result<Description> {
-        let mut description = self.read_description(tenant, id).await?;
+    /// Why a session is not moving, with a page of its pending steps that begins at `from`.
+    pub async fn describe(&self, tenant: &str, id: SessionId, from: StepId) -> Result<Description> {
+        let mut description = self.read_description(tenant, id, from).await?;
         report_durability(&mut description.summary, self.store.until_durable(id).await?);
         Ok(description)
     }
 
-    async fn read_description(&self, tenant: &str, id: SessionId) -> Result<Description> {
+    async fn read_description(&self, tenant: &str, id: SessionId, from: StepId) -> Result<Description> {
         let group = self.shards.group_of(id)?;
         self.shards.read(group).await?;
         let running = self.running(id).await;
@@ -36,7 +36,10 @@ impl Reads {
         let (row, definition) = checked(&view, |view| owned(view, tenant, id))?;
         let values = Values::new(&view, id, &definition);
         let (mut pending_steps, mut room) = (Vec::new(), SHOWN_BYTES_MAX);
-        for step in pending(&view, id) {
+        let mut steps = pending(&view, id, from, STEPS_MAX + 1);
+        let next_cursor = steps.get(STEPS_MAX).map(StepId::to_string);
+        steps.truncate(STEPS_MAX);
+        for step in steps {
             let Some(step_row) = view.step(id, step) else { continue };
             let in_flight = running.iter().find(|running| running.step == step);
             let (signal, approval) = needs(&view, &definition, (id, step), &step_row);
@@ -86,11 +89,6 @@ impl Reads {
                 |view: &_| questions::describe(view, (id, &definition), pending_step, &step_row, &mut room);
             pending_steps.extend(checked(&view, all)?);
         }
-        let providers = self.providers.status().into_iter().map(|provider| Circuit {
-            provider: provider.name,
-            circuit: provider.breaker.name().into(),
-            in_flight: provider.in_flight,
-        });
         let queued = queued_for(&view, id, &row);
         let answer = unusable_answer(&view, id, &row);
         view.check().map_err(errors::storage)?;
@@ -102,9 +100,19 @@ impl Reads {
             queued,
             summary,
             pending: pending_steps,
-            providers: providers.collect(),
+            next_cursor,
+            providers: self.circuits(),
             writes_stopped: self.shards.node().status().writes_stopped,
         })
+    }
+
+    fn circuits(&self) -> Vec<Circuit> {
+        let circuits = self.providers.status().into_iter().map(|provider| Circuit {
+            provider: provider.name,
+            circuit: provider.breaker.name().into(),
+            in_flight: provider.in_flight,
+        });
+        circuits.collect()
     }
 }
 

@@ -85,11 +85,11 @@ pub(crate) fn owned(
     Ok((row, definition))
 }
 
-/// The steps of a session that have not ended, as many as fit into a response.
-pub(crate) fn pending(view: &impl Read, id: SessionId) -> Vec<StepId> {
-    let from = Key::Pending(id, StepId::default());
+/// The first `limit` steps of a session that have not ended, beginning with `from`.
+pub(crate) fn pending(view: &impl Read, id: SessionId, from: StepId, limit: usize) -> Vec<StepId> {
+    let from = Key::Pending(id, from);
     let to = Key::Pending(id.successor(), StepId::default());
-    let rows = view.scan(&from, &to, STEPS_MAX).into_iter();
+    let rows = view.scan(&from, &to, limit).into_iter();
     rows.filter_map(|(key, _)| match key {
         Key::Pending(_, step) => Some(step),
         _ => None,

@@ -67,6 +67,9 @@ impl Steering {
 
     /// Cancels a session.
     pub async fn cancel(&self, tenant: &str, id: SessionId, reason: String, key: Option<&str>) -> Result<()> {
+        if reason.len() > machine::limits::MESSAGE_BYTES_MAX {
+            return Err(api::sizes::too_large("reason", machine::limits::MESSAGE_BYTES_MAX));
+        }
         let group = self.store.check_owner(tenant, id).await?;
         let parts = ["cancel", &reason];
         let request = Request { tenant, key, parts: &parts };

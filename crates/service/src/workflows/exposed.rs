@@ -2,10 +2,13 @@
 
 use std::sync::Arc;
 
-use api::{Result, error};
+use api::{Result, error, workflows::PAGE_MAX};
 use workflow::{Declared, Exposure};
 
 use super::{WorkflowRef, Workflows};
+
+/// The name of a workflow, and what it declares.
+type Exposed = (String, Arc<Declared>);
 
 impl Workflows {
     /// What a workflow declares, if it exists and is exposed at this endpoint.
@@ -24,19 +27,29 @@ impl Workflows {
         }
     }
 
-    /// The workflows that are exposed at an endpoint, sorted by name.
+    /// The first `limit` workflows after `after` that are exposed at an endpoint, sorted by name. Also returns the last
+    /// name, if there are more.
     pub async fn all_exposed(
         &self,
         tenant: &str,
         endpoint: Exposure,
-    ) -> Result<Vec<(String, Arc<Declared>)>> {
-        let mut all = Vec::new();
-        for workflow in
-            self.workflows(tenant).await?.workflows.into_iter().filter(|workflow| !workflow.built_in)
-        {
-            let declared = self.exposed(tenant, &workflow.name, endpoint).await?;
-            all.extend(declared.map(|declared| (workflow.name, declared)));
+        (after, limit): (Option<&str>, usize),
+    ) -> Result<(Vec<Exposed>, Option<String>)> {
+        let (mut all, mut after) = (Vec::<Exposed>::new(), after.map(str::to_owned));
+        loop {
+            let page = self.workflows(tenant, after.as_deref(), PAGE_MAX).await?;
+            for workflow in page.workflows.into_iter().filter(|workflow| !workflow.built_in) {
+                let Some(declared) = self.exposed(tenant, &workflow.name, endpoint).await? else { continue };
+                if all.len() == limit {
+                    let last = all.last().map(|(name, _)| name.clone());
+                    return Ok((all, last));
+                }
+                all.push((workflow.name, declared));
+            }
+            after = page.next_cursor;
+            if after.is_none() {
+                return Ok((all, None));
+            }
         }
-        Ok(all)
     }
 }

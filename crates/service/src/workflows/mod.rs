@@ -2,18 +2,16 @@
 
 mod exposed;
 pub(crate) mod graph;
+mod list;
 mod policy;
 mod roles;
+mod room;
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use api::{
     ApiError, Result, Text, error,
-    workflows::{AppliedWorkflow, Workflow, WorkflowInput, WorkflowList, WorkflowSummary, WorkflowVersion},
+    workflows::{AppliedWorkflow, Workflow, WorkflowInput, WorkflowVersion},
 };
 use consensus::Group;
 use engine::Services;
@@ -24,7 +22,7 @@ use tokio::task::block_in_place;
 use workflow::{Declared, SpecCache};
 
 pub use self::roles::misspelt_roles;
-use self::{graph::graph, roles::Roles};
+use self::{graph::graph, roles::Roles, room::Room};
 use crate::{errors, shards::Shards, world};
 
 /// How long a start waits for a definition that is on its way from another region.
@@ -54,6 +52,7 @@ pub struct Workflows {
     specs: Arc<SpecCache>,
     tools: Arc<tools::Tools>,
     pub(crate) roles: Roles,
+    room: Room,
 }
 
 impl Workflows {
@@ -66,6 +65,7 @@ impl Workflows {
             specs: Arc::clone(&services.specs),
             tools: Arc::clone(&services.tools),
             roles: Roles::new(roles),
+            room: Room::new(api::workflows::WORKFLOWS_MAX),
         }
     }
 
@@ -108,6 +108,10 @@ impl Workflows {
         self.check_policy(tenant, &definition)?;
         let (name, hash) = (definition.name.clone(), definition.hash);
         let group = self.shards.group(ShardId(0))?;
+        // A copy was admitted where it was applied.
+        if !matches!(revision, Some(Revision::Copy(_))) && applied_row(group, tenant, &name)?.is_none() {
+            self.room.take(tenant, || block_in_place(|| list::count(group, tenant)))?;
+        }
         let of_roles = self.roles.check(&definition).unwrap_or_default();
         self.put(group, definition).await?;
         if world::is_shared(&self.shards) {
@@ -211,65 +215,6 @@ impl Workflows {
             ApiError::new(error::UNKNOWN_WORKFLOW, format!("no workflow is named {name:?}"))
         })?;
         Ok((0, self.compile_here(name, source)?))
-    }
-
-    /// Lists the tenant's workflows and the built-in ones.
-    pub async fn workflows(&self, tenant: &str) -> Result<WorkflowList> {
-        let group = self.shards.group(ShardId(0))?;
-        self.shards.read(group).await?;
-        let view = group.latest();
-        let from = Key::Workflow(tenant.into(), String::new());
-        let to = Key::Workflow(format!("{tenant}\0"), String::new());
-        let mut deleted = BTreeMap::new();
-        let mut list: Vec<WorkflowSummary> = view
-            .scan(&from, &to, 10_000)
-            .into_iter()
-            .filter_map(|(key, row)| match (key, row) {
-                (Key::Workflow(_, name), Row::Workflow(row)) if row.definition == WorkflowRow::DELETED => {
-                    deleted.insert(name, row.revision);
-                    None
-                }
-                (Key::Workflow(_, name), Row::Workflow(row)) => Some(WorkflowSummary {
-                    name,
-                    definition: Some(Text(row.definition)),
-                    version: Some(row.version),
-                    applied_at: Some(Text(row.applied_at)),
-                    built_in: false,
-                    revision: row.revision,
-                }),
-                _ => None,
-            })
-            .take(1_000)
-            .collect();
-        view.check().map_err(errors::storage)?;
-        for (name, _) in workflow::BUILTIN {
-            if !list.iter().any(|workflow| workflow.name == name) {
-                list.push(WorkflowSummary {
-                    name: name.to_owned(),
-                    definition: None,
-                    version: None,
-                    applied_at: None,
-                    built_in: true,
-                    revision: 0,
-                });
-            }
-        }
-        Ok(WorkflowList { workflows: list, deleted })
-    }
-
-    /// The tenant, name and definition of up to 1,000 applied workflows, as this replica has them.
-    pub fn applied(&self) -> Vec<(String, String, Arc<Definition>)> {
-        let Ok(group) = self.shards.group(ShardId(0)) else { return Vec::new() };
-        let view = group.latest();
-        let key = |tenant: &str| Key::Workflow(tenant.into(), String::new());
-        let rows = view.scan(&key(""), &key("\u{10ffff}"), 1_000).into_iter();
-        rows.filter_map(|row| match row {
-            (Key::Workflow(tenant, name), Row::Workflow(row)) => {
-                Some((tenant, name, view.definition(row.definition)?))
-            }
-            _ => None,
-        })
-        .collect()
     }
 
     /// A version of a workflow, by default the latest.

@@ -1,7 +1,7 @@
 // The workflows, and for each its graph, its statistics, its versions and a form to start it.
 
 import type { JSX } from 'preact';
-import { get, getExact, may, type Parameters, path, whoAmI, withQuery } from '../api';
+import { get, getExact, getWorkflows, may, type Parameters, path, whoAmI, withQuery } from '../api';
 import type * as Api from '../api.generated';
 import { Graph } from '../components/graph';
 import { Await, Empty, Head, Missing, Notice, Panel, Tabs, Time } from '../components/layout';
@@ -44,7 +44,7 @@ export function Workflows({ query }: PageProps): JSX.Element {
   const window = query.get('window') || '24h';
   const loaded = useLoad(window, (signal) =>
     Promise.all([
-      get<Api.WorkflowList>('/v1/workflows', signal),
+      getWorkflows(signal),
       byWorkflow('session_completion', window, signal),
       byWorkflow('agent_response', window, signal),
     ]),
@@ -62,7 +62,7 @@ export function Workflows({ query }: PageProps): JSX.Element {
         <Windows current={window} />
       </Head>
       <Await loaded={loaded}>
-        {([{ workflows }, ended, answered]) => (
+        {([workflows, ended, answered]) => (
           <div class="panel">
             <Table
               rows={workflows.map((workflow) => ({ ...workflow, ran: ended.get(workflow.name) }))}

@@ -1,7 +1,7 @@
 // The page of a session. What a reader came for is first: why it has failed, or what it needs from a person.
 
 import type { JSX } from 'preact';
-import { get, getLinked, may, path, post } from '../api';
+import { get, getLinked, getWorkflows, may, path, post } from '../api';
 import type * as Api from '../api.generated';
 import { Decisions, RaiseForm } from '../components/decisions';
 import { Act, Ask, Field, parseField } from '../components/forms';
@@ -62,7 +62,7 @@ function CauseInChild({ id }: { id: string }): JSX.Element | null {
 // Whether a workflow of this name has been applied since, which may have corrected it.
 async function hasNewerVersion({ workflow, definition }: Api.Description, signal: AbortSignal): Promise<boolean> {
   if (!may('workflows.read')) return false;
-  const { workflows } = await get<Api.WorkflowList>('/v1/workflows', signal);
+  const workflows = await getWorkflows(signal);
   return workflows.some((known) => known.name === workflow && known.version && known.definition !== definition);
 }
 

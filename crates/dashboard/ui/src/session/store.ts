@@ -2,7 +2,7 @@
 // being written.
 
 import { useEffect, useMemo, useState } from 'preact/hooks';
-import { get, getExact, getLinked, path, withQuery } from '../api';
+import { get, getAll, getExact, getLinked, path, withQuery } from '../api';
 import type * as Api from '../api.generated';
 import { keepReading } from '../load';
 import { LiveText } from './live';
@@ -124,6 +124,11 @@ export class SessionStore {
   private async read(): Promise<void> {
     const { signal } = this.closed;
     const description = await getExact<Api.Description>(`${this.url}/describe`, signal);
+    if (description.next_cursor) {
+      const stepsOf = (page: Api.Description) => page.coming;
+      const rest = await getAll(`${this.url}/describe`, stepsOf, signal, description.next_cursor);
+      description.coming = description.coming.concat(rest);
+    }
     const { session } = this;
     const hasChanged = session?.status !== description.status || session.ended_at !== description.ended_at;
     const readSession = async () => {

@@ -3,7 +3,7 @@
 //! **Invariant:** an answer decides only the value that its form has shown.
 
 use api::{ApiError, Operation, Result, Right, error, mcp::SEPARATOR, sessions::PendingStep};
-use ids::SessionId;
+use ids::{SessionId, StepId};
 use machine::{Decision, SessionRow, hash};
 use serde_json::{Value, json};
 use service::{approvals::ApprovalRef, attended::Attended};
@@ -76,7 +76,8 @@ impl Exchange {
         if row.waiting == 0 {
             return Ok(waits);
         }
-        for step in self.gateway.sessions.reads.describe(&self.caller.tenant, id).await?.pending {
+        let described = self.gateway.sessions.reads.describe(&self.caller.tenant, id, StepId::default());
+        for step in described.await?.pending {
             waits.needs_person |= step.approval;
             let approvals = if self.may_approve(&step) { &mut waits.own } else { &mut waits.others };
             approvals.extend(Approval::new(&row.workflow, &step));

@@ -71,7 +71,7 @@ async fn answer(exchange: Exchange, message: Message) -> Result<Response, Error>
         }
         ("ping", false) => json!({}),
         ("server/discover", true) => protocol::discovery(),
-        ("tools/list", _) => exchange.list_tools().await?,
+        ("tools/list", _) => exchange.list_tools(&params["cursor"]).await?,
         ("tools/call", _) => return exchange.call_tool(params).await,
         ("tasks/get" | "tasks/update" | "tasks/cancel", true) => {
             exchange.serve_task(&method, &params).await?

@@ -83,15 +83,25 @@ enum Begun {
 }
 
 impl Exchange {
-    pub(super) async fn list_tools(&self) -> Result<Value> {
-        let exposed = self.gateway.workflows.all_exposed(&self.caller.tenant, Exposure::Mcp).await?;
+    pub(super) async fn list_tools(&self, cursor: &Value) -> Result<Value> {
+        if !cursor.is_null() && !cursor.is_string() {
+            return Err(ApiError::invalid("cursor: expected the `nextCursor` of a previous page"));
+        }
+        let page = (cursor.as_str().filter(|cursor| !cursor.is_empty()), api::workflows::PAGE_MAX);
+        let (exposed, next) =
+            self.gateway.workflows.all_exposed(&self.caller.tenant, Exposure::Mcp, page).await?;
         let workflows = exposed.into_iter().map(|(name, declared)| {
             let unnamed = || format!("Runs the workflow {name}.");
             let description =
                 Some(declared.description.clone()).filter(|text| !text.is_empty()).unwrap_or_else(unnamed);
             json!({"name": name, "description": description, "inputSchema": declared.inputs.schema()})
         });
-        let mut list = json!({"tools": workflows.chain(own_tools()).collect::<Value>()});
+        // Some clients read only the first page.
+        let own = page.0.is_none().then(own_tools).into_iter().flatten();
+        let mut list = json!({"tools": workflows.chain(own).collect::<Value>()});
+        if let Some(next) = next {
+            list["nextCursor"] = next.into();
+        }
         if self.client.is_stateless {
             (list["ttlMs"], list["cacheScope"]) = (0.into(), "private".into());
         }

@@ -150,10 +150,10 @@ class Caller:
         """Calls a method with values as `types` has them."""
         return await self._call(name, **await to_fields(f"{name}Request", values))
 
-    async def _pages(self, name: str, /, **fields: Any) -> AsyncGenerator[Any, None]:
+    async def _pages(self, name: str, /, limit: int = _PAGE_LEN, **fields: Any) -> AsyncGenerator[Any, None]:
         cursor = ""
         while True:
-            page = await self._call(name, limit=_PAGE_LEN, cursor=cursor, **fields)
+            page = await self._call(name, limit=limit, cursor=cursor, **fields)
             if missing := getattr(page, "missing_regions", None):
                 _log.warning("the list lacks the regions %s, which take no requests", ", ".join(missing))
             yield page

@@ -61,7 +61,8 @@ class Catalog(Caller):
 
     async def workflows(self) -> list[types.Workflow]:
         """The workflows of your tenant and the built-in ones, without their sources."""
-        return [from_message(types.Workflow, one) for one in (await self._call("ListWorkflows")).workflows]
+        pages = self._pages("ListWorkflows", limit=1000)
+        return [from_message(types.Workflow, one) async for page in pages for one in page.workflows]
 
     async def workflow(self, name: str) -> types.Workflow:
         return from_message(types.Workflow, await self._call("GetWorkflow", name=name))

@@ -205,6 +205,11 @@ class Client(Catalog):
     async def describe(self, session: str) -> http_types.Description:
         """Why a session is not progressing: what each active or waiting step waits for, and its last error."""
         description: http_types.Description = await from_json((await self._call("DescribeSession", id=session)).json)
+        cursor = description.pop("next_cursor", None)
+        while cursor:
+            page = await from_json((await self._call("DescribeSession", id=session, cursor=cursor)).json)
+            description["coming"] += page["coming"]
+            cursor = page.get("next_cursor")
         return description
 
     async def audit(self, session: str) -> types.AuditSessionResponse:

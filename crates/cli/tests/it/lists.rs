@@ -1,0 +1,114 @@
+//! Lists that are longer than a page, and inputs at their limits.
+
+use futures_util::{StreamExt as _, stream};
+use proto::api::{ListWorkflowsRequest, session_service_client::SessionServiceClient};
+use reqwest::{Method, StatusCode};
+use serde_json::{Value, json};
+use testkit::wait_until;
+
+use crate::{
+    fixture::{Fixture, TIMEOUT},
+    grpc::connect,
+    large_histories::orchestra,
+};
+
+fn texts(list: &Value, field: &str) -> Vec<String> {
+    list.as_array().unwrap().iter().map(|item| item[field].as_str().unwrap().to_owned()).collect()
+}
+
+fn printed(node: &Fixture, arguments: &[&str]) -> Value {
+    serde_json::from_str(&orchestra(node, &[arguments, &["--output", "json"]].concat()).unwrap()).unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn workflows_beyond_a_page_are_listed_in_every_protocol() {
+    let node = Fixture::start("").await;
+    let names: Vec<String> = (0..1_003).map(|number| format!("w{number:04}")).collect();
+    let mut applied = stream::iter(&names)
+        .map(async |name| {
+            let expose = if name == "w0000" { vec!["openai"] } else { vec!["mcp", "openai"] };
+            let workflow = json!({"name": name, "expose": expose, "steps": [{"id": "a", "value": "1"}]});
+            node.post("/v1/workflows", &workflow).await
+        })
+        .buffer_unordered(16);
+    while let Some((status, body)) = applied.next().await {
+        assert!(status.is_success(), "{body}");
+    }
+    let built_in = ["code".to_owned()];
+
+    let first = node.get("/v1/workflows").await.1;
+    assert_eq!(texts(&first["workflows"], "name"), [&names[..1_000], &built_in[..]].concat());
+    let last = node.get(&format!("/v1/workflows?cursor={}", first["next_cursor"].as_str().unwrap())).await.1;
+    assert_eq!(
+        (&texts(&last["workflows"], "name")[..], &last["next_cursor"]),
+        (&names[1_000..], &Value::Null)
+    );
+
+    let request = ListWorkflowsRequest { limit: 2, cursor: names[999].clone() };
+    let page = SessionServiceClient::new(connect(node.grpc).await).list_workflows(request).await;
+    let page = page.unwrap().into_inner();
+    assert_eq!((page.workflows.len(), &page.next_cursor), (2, &names[1_001]));
+
+    let listed = printed(&node, &["workflows", "list"]);
+    assert_eq!(texts(&listed["workflows"], "name"), [&names[..], &built_in[..]].concat());
+
+    let models = texts(&node.get("/v1/models").await.1["data"], "id");
+    assert_eq!(models.iter().filter(|model| model.starts_with("workflow:")).count(), names.len());
+
+    let tools = async |params: Value| {
+        let request = json!({"jsonrpc": "2.0", "id": 1, "method": "tools/list", "params": params});
+        node.post("/mcp", &request).await.1
+    };
+    let first = tools(json!({})).await["result"].take();
+    let (exposed, own) = (texts(&first["tools"], "name"), "orchestra_start");
+    assert_eq!((&exposed[..1_000], exposed[1_000].as_str()), (&names[1..1_001], own));
+    let last = tools(json!({"cursor": first["nextCursor"]})).await["result"].take();
+    assert_eq!((&texts(&last["tools"], "name")[..], last.get("nextCursor")), (&names[1_001..], None));
+    assert_eq!(tools(json!({"cursor": 7})).await["error"]["code"], -32602);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_description_has_a_cursor_for_further_steps() {
+    let node = Fixture::start("").await;
+    let task = |id: u8| json!({"id": format!("t{id}"), "after": [], "task": {"queue": "q", "input": "item"}});
+    let map = json!({"items": "input", "parallel": 256, "steps": (0..4).map(task).collect::<Value>()});
+    let workflow = json!({"name": "wide", "steps": [{"id": "m", "map": map}]});
+    let id = node.start_inline(&workflow, &(0..256).collect::<Value>()).await;
+    let path = format!("/v1/sessions/{id}/describe");
+    let cut = async || Some(node.get(&path).await.1).filter(|page| page["next_cursor"].is_string());
+    let first = wait_until("the steps of all items", TIMEOUT, cut).await.unwrap();
+    let last = node.get(&format!("{path}?cursor={}", first["next_cursor"].as_str().unwrap())).await.1;
+    assert_eq!(last.get("next_cursor"), None);
+    let all = [texts(&first["coming"], "ref"), texts(&last["coming"], "ref")].concat();
+    assert_eq!(all.len(), 1_024);
+    assert_eq!(texts(&printed(&node, &["sessions", "describe", &id])["coming"], "ref"), all);
+
+    let reason = json!({"reason": "x".repeat(4_097)});
+    let (_, refused) = node.post(&format!("/v1/sessions/{id}/cancel"), &reason).await;
+    assert_eq!(refused["detail"], "reason exceeds the limit of 4096 bytes");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_request_around_a_value_does_not_count_towards_its_depth() {
+    let node = Fixture::start("").await;
+    let workflow = json!({"name": "echo", "steps": [{"id": "a", "value": "input"}]});
+    assert!(node.post("/v1/workflows", &workflow).await.0.is_success());
+    let nested = |levels| "[".repeat(levels) + &"]".repeat(levels);
+    let start = |levels| format!(r#"{{"workflow": "echo", "input": {}}}"#, nested(levels));
+    let post = async |path: &str, body: String| {
+        node.send(node.request(Method::POST, path).header("content-type", "application/json").body(body))
+            .await
+    };
+    assert_eq!(post("/v1/sessions", start(127)).await.0, StatusCode::CREATED);
+    let (_, refused) = post("/v1/sessions", start(128)).await;
+    assert!(refused["detail"].as_str().unwrap().starts_with("input: more than 127 levels"), "{refused}");
+
+    let (_, batch) =
+        post("/v1/sessions/batch", format!(r#"{{"sessions": [{}, {}]}}"#, start(127), start(128))).await;
+    assert_eq!(batch["results"][0]["status"], 201, "{batch}");
+    assert_eq!(batch["results"][1]["body"]["detail"], refused["detail"]);
+
+    let output =
+        orchestra(&node, &["start", "--workflow", "echo", "--input", &nested(127), "--wait"]).unwrap();
+    assert!(output.split_whitespace().collect::<String>().contains(&nested(127)), "{output}");
+}
