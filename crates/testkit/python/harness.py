@@ -78,6 +78,7 @@ class Process:
                 stderr=output,
                 start_new_session=True,
             )
+        self.pid = self._process.pid
 
     def until_answers(self, url: str) -> None:
         def answers() -> bool:
