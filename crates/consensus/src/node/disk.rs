@@ -1,5 +1,4 @@
-//! Disk maintenance: stops writes while the disk is full, flushes the state, and records the clock's anchor and
-//! the ends of the logs.
+//! Disk maintenance: flushes the state, frees space, and records the clock's anchor and the ends of the logs.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -8,24 +7,31 @@ use std::{
     time::Duration,
 };
 
+use futures_util::future::join_all;
 use ids::ShardId;
+use parking_lot::Mutex;
 use storage::{Directory, LogDb, StateDb};
-use tokio::sync::watch;
+use tokio::{sync::watch, time::Instant};
 
+use super::stop::{Shortage, Stop};
 use crate::{
     Clock, Group, Groups,
     clock::Anchor,
-    group::leadership,
     mutants::{self, Mutant},
     raft::LogStore,
 };
 
-/// How often free disk space is checked and the clock's anchor written.
-const WATCH_INTERVAL: Duration = Duration::from_millis(500);
+/// How often the clock's anchor is written.
+const RECORD_INTERVAL: Duration = Duration::from_millis(500);
+/// How often it is checked whether a flush or a compaction is due.
+const TICK: Duration = Duration::from_secs(1);
 /// Approximate bytes of flushed entries that are kept for followers that are behind, per shard and for all together.
 /// Entries with chunks are so large that their number alone would keep a second copy of much of the state.
 const SHARD_LOG_BYTES_KEPT: u64 = 128 << 20;
 const NODE_LOG_BYTES_KEPT: u64 = 1 << 30;
+/// What is kept of them while the disk is full: entries per shard, and bytes for all together.
+const FULL_LOG_ENTRIES_KEPT: u64 = 16;
+const FULL_LOG_BYTES_KEPT: u64 = 4 << 20;
 const ANCHOR_FILE: &str = "clock";
 const LOG_ENDS_FILE: &str = "log-ends";
 const LOG_WINDOW_FILE: &str = "log-window";
@@ -41,9 +47,16 @@ pub(crate) struct Watcher {
     pub(crate) groups: Groups,
     pub(crate) log: Arc<LogDb>,
     pub(crate) state: Arc<StateDb>,
+    pub(crate) stopped: watch::Receiver<Option<Stop>>,
+    /// Why the machine has failed the last flush, if it has.
+    pub(crate) flush_error: Arc<Mutex<Option<String>>>,
 }
 
 impl Watcher {
+    fn shortage(&self) -> Option<Shortage> {
+        self.stopped.borrow().as_ref()?.shortage
+    }
+
     /// The number of this node among the members of its cluster.
     fn replica(&self) -> Option<usize> {
         let group = self.groups.values().next()?;
@@ -120,10 +133,9 @@ pub(crate) fn check_log_end(
     Ok(())
 }
 
-/// Stops writes while the disk is full or failing, records the clock's anchor and the ends of the logs, and
-/// quarantines a directory that must never be used again.
-pub(crate) async fn watch(watcher: Watcher, clock: Arc<dyn Clock>, stop: watch::Sender<Option<String>>) {
-    let mut tick = tokio::time::interval(WATCH_INTERVAL);
+/// Records the clock's anchor and the ends of the logs, and quarantines a directory that must never be used again.
+pub(crate) async fn record_loop(watcher: Watcher, clock: Arc<dyn Clock>) {
+    let mut tick = tokio::time::interval(RECORD_INTERVAL);
     let mut quarantined = false;
     loop {
         tick.tick().await;
@@ -138,37 +150,13 @@ pub(crate) async fn watch(watcher: Watcher, clock: Arc<dyn Clock>, stop: watch::
         let path = watcher.path.clone();
         let line = Anchor::take(clock.as_ref()).to_line();
         let ends = LogEnds::capture(&watcher.groups).to_text();
-        let free = tokio::task::spawn_blocking(move || {
+        let record = move || {
             // A lost or torn file counts as absent.
             let _ = std::fs::write(path.join(ANCHOR_FILE), line);
             let _ = std::fs::write(path.join(LOG_ENDS_FILE), ends);
-            storage::free_bytes(&path)
-        });
-        let reason = match free.await {
-            Ok(Ok(free)) if free < watcher.free_bytes_min => Some(format!(
-                "the disk of {} has {free} bytes free; writes resume above {}",
-                watcher.path.display(),
-                watcher.free_bytes_min
-            )),
-            Ok(Err(error)) => Some(format!("{}: {error}", watcher.path.display())),
-            _ => watcher.log.failing().or_else(|| watcher.groups.values().find_map(Group::write_error)),
         };
-        stop.send_if_modified(|before| {
-            if *before == reason {
-                return false;
-            }
-            match &reason {
-                Some(reason) => {
-                    tracing::error!(%reason, "stopped writes");
-                    // A node that cannot write must not lead if another can.
-                    let groups = watcher.groups.clone();
-                    tokio::spawn(async move { leadership::transfer_all(&groups).await });
-                }
-                None => tracing::info!("resumed writes"),
-            }
-            *before = reason;
-            true
-        });
+        // Fails only while the runtime stops.
+        let _ = tokio::task::spawn_blocking(record).await;
     }
 }
 
@@ -233,18 +221,24 @@ impl LogWindow {
 }
 
 /// Flushes the state of all shards at once, then lets Raft purge each log up to what was applied before the flush.
+///
+/// On a full disk, it does so after every write, and frees the space of the logs.
 pub(crate) async fn flush_loop(watcher: Watcher) {
     let mut window =
         watcher.log_bytes_kept.map(|bytes| LogWindow::open(bytes, watcher.path.join(LOG_WINDOW_FILE)));
-    let mut tick = tokio::time::interval(Duration::from_secs(1));
-    let (mut last, mut replica) = (tokio::time::Instant::now(), 0);
+    let mut tick = tokio::time::interval(TICK);
+    let (mut last, mut replica, mut shrunk_at) = (Instant::now(), 0, None);
     loop {
         tick.tick().await;
-        if last.elapsed() < watcher.flush_interval && watcher.state.unflushed_bytes() < storage::flush_bytes()
-        {
+        let (shortage, written) = (watcher.shortage(), watcher.log.written_bytes());
+        let is_due = last.elapsed() >= watcher.flush_interval
+            || watcher.state.unflushed_bytes() >= storage::flush_bytes()
+            || watcher.flush_error.lock().is_some()
+            || (shortage.is_some() && shrunk_at != Some(written));
+        if !is_due || shortage == Some(Shortage::Exhausted) {
             continue;
         }
-        last = tokio::time::Instant::now();
+        last = Instant::now();
         let captured: Vec<_> = watcher.groups.all_known().map(|group| (group, group.capture())).collect();
         let bytes_kept =
             SHARD_LOG_BYTES_KEPT.min(NODE_LOG_BYTES_KEPT / watcher.groups.hosted().count().max(1) as u64);
@@ -257,20 +251,20 @@ pub(crate) async fn flush_loop(watcher: Watcher) {
             }
             if mutants::is_on(Mutant::PurgeTooFar) { Ok(()) } else { state.flush() }
         };
-        match tokio::task::spawn_blocking(flush).await {
-            Ok(Ok(())) => {}
-            Ok(Err(error)) => {
-                tracing::warn!(%error, "cannot flush the state; keeping the log");
-                continue;
-            }
-            Err(_) => continue,
+        let Ok(result) = tokio::task::spawn_blocking(flush).await else { continue };
+        *watcher.flush_error.lock() =
+            result.as_ref().err().filter(|error| error.is_io()).map(ToString::to_string);
+        if let Err(error) = result {
+            tracing::warn!(%error, "cannot flush the state; keeping the log");
+            continue;
         }
-        let mut flushed = BTreeMap::new();
+        let (mut flushed, mut purgeable) = (BTreeMap::new(), BTreeMap::new());
         for (group, captured) in captured {
             if let Some(id) = captured.applied.id {
+                flushed.insert(group.shard(), id.index());
                 let kept = group.entries_within(watcher.log_entries_kept, bytes_kept);
                 let upto = id.index().saturating_sub(kept);
-                flushed.insert(group.shard(), upto);
+                purgeable.insert(group.shard(), upto);
                 captured.flushed().await;
                 // Raft itself purges only by the number of entries. If its snapshot is late, the next round catches up.
                 if window.is_none() && kept < watcher.log_entries_kept && upto > 0 {
@@ -278,8 +272,13 @@ pub(crate) async fn flush_loop(watcher: Watcher) {
                 }
             }
         }
+        if shortage.is_some() {
+            shrink_log(&watcher, &flushed).await;
+            shrunk_at = Some(written);
+        }
         let written = watcher.log.written_bytes();
-        let purged = window.as_mut().and_then(|window| window.advance(written, flushed)).unwrap_or_default();
+        let purged =
+            window.as_mut().and_then(|window| window.advance(written, purgeable)).unwrap_or_default();
         for (shard, upto) in purged.into_iter().filter(|(_, upto)| *upto > 0) {
             if let Some(group) = watcher.groups.get(&shard) {
                 group.purge_log(upto).await;
@@ -288,14 +287,44 @@ pub(crate) async fn flush_loop(watcher: Watcher) {
     }
 }
 
+/// Frees the space of nearly all entries up to the flushed ones of each shard.
+async fn shrink_log(watcher: &Watcher, flushed: &BTreeMap<ShardId, u64>) {
+    // The entries for other clusters stay: without them, those would have to copy all shards again.
+    if watcher.log_bytes_kept.is_none() {
+        let bytes_kept = FULL_LOG_BYTES_KEPT / flushed.len().max(1) as u64;
+        let groups =
+            watcher.groups.all_known().filter_map(|group| Some((group, *flushed.get(&group.shard())?)));
+        let purges = groups.map(|(group, index)| {
+            group.purge_replicated(
+                index.saturating_sub(group.entries_within(FULL_LOG_ENTRIES_KEPT, bytes_kept)),
+            )
+        });
+        let purges: Vec<_> = purges.collect();
+        join_all(purges).await;
+    }
+    let log = Arc::clone(&watcher.log);
+    if let Ok(Err(error)) = tokio::task::spawn_blocking(move || log.shrink()).await {
+        tracing::warn!(%error, "cannot free the space of the log; retrying");
+    }
+}
+
 /// Frees the disk space of removed rows. Apart from the flushes, which must not wait for its compactions.
 pub(crate) async fn reclaim_loop(watcher: Watcher) {
+    let (mut last, mut was_full) = (Instant::now(), false);
     loop {
-        tokio::time::sleep(watcher.flush_interval).await;
+        tokio::time::sleep(TICK.min(watcher.flush_interval)).await;
+        let shortage = watcher.shortage();
+        let is_full = shortage == Some(Shortage::Relievable);
+        let is_due = shortage.is_none() && last.elapsed() >= watcher.flush_interval;
+        if !(is_full || was_full || is_due) {
+            continue;
+        }
         let state = Arc::clone(&watcher.state);
-        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || state.reclaim()).await {
+        let reclaim = move || if is_full { state.reclaim_all() } else { state.reclaim() };
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(reclaim).await {
             tracing::warn!(%error, "cannot free the space of removed rows; retrying");
         }
+        (last, was_full) = (Instant::now(), is_full);
     }
 }
 
