@@ -1,8 +1,14 @@
 //! Collects the errors in a workflow, so that all are reported at once, in the order of the source.
 
-use std::{cell::RefCell, fmt, ops::Deref};
+use std::{
+    cell::{Cell, RefCell},
+    fmt,
+    ops::Deref,
+};
 
 use serde_saphyr::Location;
+
+use crate::suggestion::unknown;
 
 /// A position in the source: line and column, 1-based; 0 for the whole file. Kept small, because there are
 /// many.
@@ -31,6 +37,12 @@ impl From<&Location> for Position {
 const LISTED_MAX: usize = 50;
 /// Maximum number of errors that are kept.
 const KEPT_MAX: usize = 10_000;
+/// Number of errors from which no further steps are checked.
+const ENOUGH: usize = 1_000;
+/// Work for the suggestions of one file, as pairs of characters that are compared. Later errors have none.
+const SUGGESTION_WORK_MAX: usize = 16 << 20;
+/// What a comparison of two names takes beside their characters, in the same unit.
+const COMPARISON_WORK: usize = 64;
 
 /// An error and its position.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -65,6 +77,7 @@ impl fmt::Display for Errors {
             write!(f, "{separator}{error}")?;
         }
         match self.0.len().checked_sub(LISTED_MAX) {
+            Some(more) if self.0.len() >= ENOUGH => write!(f, "\n… and at least {more} more"),
             Some(more @ 1..) => write!(f, "\n… and {more} more"),
             _ => Ok(()),
         }
@@ -77,11 +90,12 @@ impl std::error::Error for Errors {}
 pub(crate) struct Diagnostics<'a> {
     file: &'a str,
     errors: RefCell<Vec<Error>>,
+    suggestion_work: Cell<usize>,
 }
 
 impl<'a> Diagnostics<'a> {
     pub(crate) fn new(file: &'a str) -> Self {
-        Self { file, errors: RefCell::default() }
+        Self { file, errors: RefCell::default(), suggestion_work: Cell::new(0) }
     }
 
     pub(crate) fn add(&self, at: Position, message: impl Into<String>) {
@@ -89,6 +103,20 @@ impl<'a> Diagnostics<'a> {
         if errors.len() < KEPT_MAX {
             errors.push(at.error(self.file, message.into()));
         }
+    }
+
+    /// The message for an unknown name, where a file can have thousands of both known and unknown ones.
+    pub(crate) fn unknown<'k>(&self, what: &str, name: &str, known: impl Iterator<Item = &'k str>) -> String {
+        let work = &self.suggestion_work;
+        let count = if work.get() < SUGGESTION_WORK_MAX { usize::MAX } else { 0 };
+        let charge =
+            |known: &&str| work.set(work.get().saturating_add(COMPARISON_WORK + name.len() * known.len()));
+        unknown(what, name, known.take(count).inspect(charge))
+    }
+
+    /// Whether there are so many errors that nobody would read further ones.
+    pub(crate) fn has_enough(&self) -> bool {
+        self.errors.borrow().len() >= ENOUGH
     }
 
     pub(crate) fn is_empty(&self) -> bool {

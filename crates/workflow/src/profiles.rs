@@ -2,6 +2,8 @@
 //!
 //! The selection is part of the source, and so of the definition that a session keeps.
 
+use std::{collections::HashMap, ops::Range};
+
 use crate::{
     diagnostics::{Diagnostics, Errors},
     suggestion::unknown,
@@ -86,10 +88,13 @@ pub(crate) fn apply(workflow: &mut Tree, reader: Reader<'_>) {
     for (key, change) in chain.into_iter().rev().flat_map(|profile| entries(profile, "a profile", reader)) {
         match key.value.as_str() {
             "steps" => {
-                for (id, change) in entries(change, "the steps of a profile, by id", reader) {
-                    if !change_steps(workflow, &id.value, change) {
-                        reader.diagnostics.add(id.at, format!("the workflow has no step `{}`", id.value));
-                    }
+                let entries = entries(change, "the steps of a profile, by id", reader);
+                let positions =
+                    entries.iter().enumerate().map(|(at, (id, _))| (id.value.as_str(), at)).collect();
+                let mut changes = StepChanges { entries, positions, is_found: vec![false; entries.len()] };
+                changes.make(workflow, 0..entries.len());
+                for ((id, _), _) in entries.iter().zip(changes.is_found).filter(|(_, is_found)| !is_found) {
+                    reader.diagnostics.add(id.at, format!("the workflow has no step `{}`", id.value));
                 }
             }
             "inherits" => {}
@@ -142,12 +147,16 @@ fn entries<'t>(tree: &'t Tree, what: &str, reader: Reader<'_>) -> &'t [(Text, Tr
 
 /// Mappings are merged, and any other value replaces what was there.
 fn merge(tree: &mut Tree, change: &Tree) {
-    match (&tree.kind, &change.kind) {
-        (Kind::Map(_), Kind::Map(changes)) => {
-            changes.iter().for_each(|(key, change)| merge_field(tree, key, change))
-        }
-        _ => *tree = change.clone(),
+    let (Kind::Map(entries), Kind::Map(changes)) = (&mut tree.kind, &change.kind) else {
+        *tree = change.clone();
+        return;
+    };
+    let mut left: HashMap<&str, &Tree> =
+        changes.iter().map(|(key, change)| (key.value.as_str(), change)).collect();
+    for (key, value) in entries.iter_mut() {
+        left.remove(key.value.as_str()).into_iter().for_each(|change| merge(value, change));
     }
+    entries.extend(changes.iter().filter(|(key, _)| left.contains_key(key.value.as_str())).cloned());
 }
 
 fn merge_field(tree: &mut Tree, key: &Text, change: &Tree) {
@@ -158,24 +167,42 @@ fn merge_field(tree: &mut Tree, key: &Text, change: &Tree) {
     }
 }
 
-/// Changes every step with this id, at any depth. Returns whether there is one.
-fn change_steps(tree: &mut Tree, id: &str, change: &Tree) -> bool {
-    let is_step = matches!(field(tree, "id"), Some(Tree { kind: Kind::Text(found), .. }) if found == id);
-    // These fields hold data, in which `id` names no step.
-    let is_data =
-        |key: &Text| ["profiles", "inputs", "output", "arguments", "template", "http"].contains(&&*key.value);
-    let mut is_found = is_step;
-    match &mut tree.kind {
-        Kind::List(items) => items.iter_mut().for_each(|item| is_found |= change_steps(item, id, change)),
-        Kind::Map(entries) => {
-            for (_, value) in entries.iter_mut().filter(|(key, _)| !is_data(key)) {
-                is_found |= change_steps(value, id, change);
+/// What a profile changes in steps, by their ids.
+struct StepChanges<'t> {
+    entries: &'t [(Text, Tree)],
+    positions: HashMap<&'t str, usize>,
+    /// For each entry, whether a step has its id.
+    is_found: Vec<bool>,
+}
+
+impl StepChanges<'_> {
+    /// Makes some of the changes, to steps at any depth. A change also reaches the steps that an earlier one has added.
+    fn make(&mut self, tree: &mut Tree, mut range: Range<usize>) {
+        // These fields hold data, in which `id` names no step.
+        let is_data = |key: &Text| {
+            ["profiles", "inputs", "output", "arguments", "template", "http"].contains(&&*key.value)
+        };
+        while !range.is_empty() {
+            let own = match field(tree, "id") {
+                Some(Tree { kind: Kind::Text(id), .. }) => self.positions.get(id.as_str()).copied(),
+                _ => None,
+            };
+            let own = own.filter(|at| range.contains(at));
+            let end = own.map_or(range.end, |at| at + 1);
+            match &mut tree.kind {
+                Kind::List(items) => items.iter_mut().for_each(|item| self.make(item, range.start..end)),
+                Kind::Map(entries) => {
+                    for (_, value) in entries.iter_mut().filter(|(key, _)| !is_data(key)) {
+                        self.make(value, range.start..end);
+                    }
+                }
+                Kind::Null | Kind::Plain(..) | Kind::Text(_) => {}
             }
+            if let Some(at) = own {
+                self.is_found[at] = true;
+                merge(tree, &self.entries[at].1);
+            }
+            range.start = end;
         }
-        Kind::Null | Kind::Plain(..) | Kind::Text(_) => {}
     }
-    if is_step {
-        merge(tree, change);
-    }
-    is_found
 }

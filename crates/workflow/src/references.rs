@@ -1,5 +1,7 @@
 //! The references in a template or expression, taken from its syntax tree.
 
+use std::collections::HashSet;
+
 use crate::suggestion::unknown;
 
 /// The variables that templates and expressions can use.
@@ -40,19 +42,23 @@ pub(crate) struct References {
     /// Whether any variable other than `input` is used.
     pub(crate) beyond_input: bool,
     pub(crate) errors: Vec<String>,
+    /// What is in those three lists.
+    listed: HashSet<(List, String)>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+enum List {
+    Steps,
+    Inputs,
+    Errors,
 }
 
 impl References {
     /// Records a variable that the text does not bind itself.
     pub(crate) fn variable(&mut self, name: &str, field: &Field<'_>) {
-        let add = |names: &mut Vec<String>, name: &str| {
-            if !names.iter().any(|known| known == name) {
-                names.push(name.to_owned());
-            }
-        };
         self.beyond_input |= name != "input" && VARIABLES.contains(&name);
         match (name, field) {
-            ("steps", Field::Named(step)) => add(&mut self.steps, step),
+            ("steps", Field::Named(step)) => self.add(List::Steps, (*step).to_owned()),
             // The leader loads only steps that are written as `steps.ID`.
             ("steps", Field::Quoted(step)) => {
                 self.report(format!("use `steps.{step}` instead of `steps[\"{step}\"]`"));
@@ -60,7 +66,9 @@ impl References {
             ("steps", Field::Computed | Field::Whole) => {
                 self.report("`steps` must be followed by a step id, such as `steps.plan`".to_owned());
             }
-            ("input", Field::Named(input) | Field::Quoted(input)) => add(&mut self.inputs, input),
+            ("input", Field::Named(input) | Field::Quoted(input)) => {
+                self.add(List::Inputs, (*input).to_owned())
+            }
             ("item" | "index", _) => self.item = true,
             ("iteration" | "last", _) => self.iteration = true,
             ("arguments", _) => self.arguments = true,
@@ -75,13 +83,21 @@ impl References {
     }
 
     pub(crate) fn report(&mut self, error: String) {
-        if !self.errors.contains(&error) {
-            self.errors.push(error);
+        self.add(List::Errors, error);
+    }
+
+    fn add(&mut self, list: List, entry: String) {
+        if self.listed.insert((list, entry.clone())) {
+            match list {
+                List::Steps => self.steps.push(entry),
+                List::Inputs => self.inputs.push(entry),
+                List::Errors => self.errors.push(entry),
+            }
         }
     }
 }
 
-/// The names after `steps` in a text, without duplicates: at least the steps that it refers to.
+/// The names after `steps` in a text, sorted and without duplicates: at least the steps that it refers to.
 ///
 /// This does not parse the text, because the leader calls it for every step. The compiler rejects references
 /// that it would miss.
@@ -96,11 +112,12 @@ pub fn steps_used(text: &str) -> Vec<&str> {
     for (at, root) in text.match_indices("steps") {
         let rest = &text[at + root.len()..];
         let name = rest.trim_start_matches([' ', '\t', '\r', '\n', '.', '?']);
-        let end = name.find(|char| !is_name_char(char)).unwrap_or(name.len());
-        if name.len() < rest.len() && end > 0 && !used.contains(&&name[..end]) {
-            used.push(&name[..end]);
+        if name.len() < rest.len() {
+            used.extend(name.split(|char| !is_name_char(char)).next().filter(|name| !name.is_empty()));
         }
     }
+    used.sort_unstable();
+    used.dedup();
     used
 }
 

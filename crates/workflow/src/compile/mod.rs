@@ -9,7 +9,7 @@ mod width;
 
 use std::{
     cell::{Cell, RefCell},
-    collections::HashMap,
+    collections::{HashMap, HashSet},
 };
 
 use ids::Digest;
@@ -27,7 +27,6 @@ use crate::{
     expression::Expression,
     references::{References, steps_used},
     steps::Action,
-    suggestion::unknown,
     tree::{Read as _, Reader, Text},
 };
 
@@ -148,7 +147,7 @@ pub(crate) struct Compiler<'a> {
     conversation: Option<crate::ConversationSettings>,
     /// Whether an agent takes part in the conversation.
     is_conversation_joined: Cell<bool>,
-    /// The names of the workflow's inputs, if it declares any.
+    /// The names of the workflow's inputs in sorted order, if it declares any.
     inputs: Option<Vec<&'a str>>,
 }
 
@@ -322,16 +321,15 @@ impl Compiler<'_> {
     fn edges(&mut self, steps: &[Step], first: usize, indices: &HashMap<&str, usize>) -> Vec<Vec<usize>> {
         let mut edges = Vec::with_capacity(steps.len());
         for (index, step) in steps.iter().enumerate() {
-            let mut after = Vec::new();
+            let (mut after, mut listed) = (Vec::new(), HashSet::new());
             if step.after.is_none() {
                 after.extend(index.checked_sub(1));
             }
             for name in step.after.iter().flatten() {
                 match indices.get(name.value.as_str()) {
-                    Some(before) if after.contains(before) => {}
-                    Some(&before) => after.push(before),
+                    Some(&before) => after.extend(listed.insert(before).then_some(before)),
                     None => {
-                        let unknown = unknown("step", &name.value, indices.keys().copied());
+                        let unknown = self.diagnostics.unknown("step", &name.value, indices.keys().copied());
                         let message = format!("after: {unknown}; expected a step of the same list");
                         self.diagnostics.add(name.at, message);
                     }
@@ -347,6 +345,9 @@ impl Compiler<'_> {
     }
 
     fn step(&mut self, number: usize, step: &Step, scope: &Scope<'_>, depth: usize) {
+        if self.diagnostics.has_enough() {
+            return;
+        }
         if let Some(when) = &step.when {
             self.expression(when, scope);
         }
@@ -400,9 +401,12 @@ impl Compiler<'_> {
                 self.extends_templates.set(self.extends_templates.get() || found.extensions);
                 // The leader finds the steps with a text search.
                 let used = steps_used(&text.value);
-                let missed = found.steps.iter().find(|step| !used.contains(&step.as_str()));
+                let missed = found.steps.iter().find(|step| used.binary_search(&step.as_str()).is_err());
                 let missed = missed.map(|step| format!("write step `{step}` as `steps.{step}`"));
-                missed.into_iter().chain(scope.errors(found, self.inputs.as_deref())).collect()
+                missed
+                    .into_iter()
+                    .chain(scope.errors(found, self.inputs.as_deref(), self.diagnostics))
+                    .collect()
             }
             Err(reason) => vec![reason],
         };

@@ -1,8 +1,8 @@
 //! Which steps an expression or template may refer to: those that have always run before it.
 
-use std::collections::HashMap;
+use std::{cell::OnceCell, collections::HashMap};
 
-use crate::{references::References, suggestion::unknown};
+use crate::{diagnostics::Diagnostics, references::References};
 
 /// The order of the steps of one list.
 pub(crate) struct Order<'a> {
@@ -15,6 +15,8 @@ pub(crate) struct Order<'a> {
     /// For each step, the first step of its chain. In a chain, each step waits only for the previous one.
     /// Most lists are a single chain.
     chain: Vec<usize>,
+    /// For each step, a bit for each step that has run before it. Only references across chains need them.
+    earlier: OnceCell<Vec<Vec<u64>>>,
 }
 
 impl<'a> Order<'a> {
@@ -25,11 +27,11 @@ impl<'a> Order<'a> {
             let follows = step > 0 && after[..] == [step - 1];
             chain.push(if follows { chain[step - 1] } else { step });
         }
-        Self { first, indices, after, chain }
+        Self { first, indices, after, chain, earlier: OnceCell::new() }
     }
 
-    /// Returns a cycle of steps that wait for one another, if there is one.
-    pub(crate) fn cycle(&self) -> Option<Vec<usize>> {
+    /// Visits each step after those that it waits for. Returns for each step how many of those were never visited.
+    fn in_order(&self, mut visit: impl FnMut(usize)) -> Vec<usize> {
         let mut pending: Vec<usize> = self.after.iter().map(Vec::len).collect();
         let mut next = vec![Vec::new(); self.after.len()];
         for (step, after) in self.after.iter().enumerate() {
@@ -37,6 +39,7 @@ impl<'a> Order<'a> {
         }
         let mut ready: Vec<usize> = (0..pending.len()).filter(|&step| pending[step] == 0).collect();
         while let Some(before) = ready.pop() {
+            visit(before);
             for &step in &next[before] {
                 pending[step] -= 1;
                 if pending[step] == 0 {
@@ -44,9 +47,16 @@ impl<'a> Order<'a> {
                 }
             }
         }
+        pending
+    }
+
+    /// Returns a cycle of steps that wait for one another, if there is one.
+    pub(crate) fn cycle(&self) -> Option<Vec<usize>> {
+        let pending = self.in_order(|_| ());
         // Every remaining step waits for another remaining one, so going back leads into a cycle.
         let (mut seen, mut at) = (Vec::new(), pending.iter().position(|&count| count > 0)?);
-        while !seen.contains(&at) {
+        let mut is_seen = vec![false; pending.len()];
+        while !std::mem::replace(&mut is_seen[at], true) {
             seen.push(at);
             at = self.after[at].iter().copied().find(|&before| pending[before] > 0).unwrap_or(at);
         }
@@ -57,19 +67,25 @@ impl<'a> Order<'a> {
 
     /// Whether a step has always run when another one starts.
     pub(super) fn has_run(&self, step: usize, current: usize) -> bool {
-        let (mut open, mut seen) = (vec![current], vec![false; self.after.len()]);
-        while let Some(at) = open.pop() {
-            let start = self.chain[at];
-            if (start..at).contains(&step) || self.after[start].contains(&step) {
-                return true;
-            }
-            for &before in &self.after[start] {
-                if !std::mem::replace(&mut seen[before], true) {
-                    open.push(before);
-                }
-            }
+        if (self.chain[current]..current).contains(&step) {
+            return true;
         }
-        false
+        // A step behind a cycle has no bits. The cycle is its error.
+        let earlier = &self.earlier.get_or_init(|| self.earlier_steps())[current];
+        earlier.get(step / 64).is_none_or(|bits| bits & (1 << (step % 64)) != 0)
+    }
+
+    fn earlier_steps(&self) -> Vec<Vec<u64>> {
+        let mut earlier = vec![Vec::new(); self.after.len()];
+        self.in_order(|step| {
+            let mut bits = vec![0_u64; self.after.len().div_ceil(64)];
+            for &before in &self.after[step] {
+                bits.iter_mut().zip(&earlier[before]).for_each(|(bits, more): (_, &u64)| *bits |= *more);
+                bits[before / 64] |= 1 << (before % 64);
+            }
+            earlier[step] = bits;
+        });
+        earlier
     }
 
     /// The error in a reference from step `current` to `step`; `None` if it is valid.
@@ -124,13 +140,19 @@ impl<'a> Scope<'a> {
         Self { tools: self.tools + 1, ..self }
     }
 
-    /// The errors in the references of a text. `inputs` are those of the workflow, if it declares any.
-    pub(crate) fn errors(&self, references: References, inputs: Option<&[&str]>) -> Vec<String> {
+    /// The errors in the references of a text. `inputs` are those of the workflow, sorted, if it declares any.
+    pub(crate) fn errors(
+        &self,
+        references: References,
+        inputs: Option<&[&str]>,
+        diagnostics: &Diagnostics<'_>,
+    ) -> Vec<String> {
         let mut errors = references.errors;
-        errors.extend(references.steps.iter().filter_map(|step| self.check(step)));
+        errors.extend(references.steps.iter().filter_map(|step| self.check(step, diagnostics)));
         if let Some(inputs) = inputs {
-            let missing = references.inputs.iter().filter(|input| !inputs.contains(&input.as_str()));
-            errors.extend(missing.map(|input| unknown("input", input, inputs.iter().copied())));
+            let missing =
+                references.inputs.iter().filter(|input| inputs.binary_search(&input.as_str()).is_err());
+            errors.extend(missing.map(|input| diagnostics.unknown("input", input, inputs.iter().copied())));
         }
         if references.item && self.maps == 0 {
             errors.push("`item` and `index` are only available in a map".to_owned());
@@ -148,7 +170,7 @@ impl<'a> Scope<'a> {
     }
 
     /// The error in a reference to a step, if any. A name refers to the nearest step that has it.
-    fn check(&self, name: &str) -> Option<String> {
+    fn check(&self, name: &str, diagnostics: &Diagnostics<'_>) -> Option<String> {
         let mut scope = self;
         while let Some((order, when, outer)) = scope.enclosing {
             match (order.indices.get(name), when) {
@@ -157,17 +179,17 @@ impl<'a> Scope<'a> {
                 (None, _) => scope = outer,
             }
         }
-        let unknown = unknown("step", name, self.names().into_iter());
+        let unknown = diagnostics.unknown("step", name, self.names());
         Some(format!("{unknown}; steps inside other steps are not visible here"))
     }
 
     /// The node number of a step of the same list that has always run before.
-    pub(crate) fn sibling(&self, name: &str) -> Result<u16, String> {
+    pub(crate) fn sibling(&self, name: &str, diagnostics: &Diagnostics<'_>) -> Result<u16, String> {
         let Some((order, When::Before(at), _)) = self.enclosing else {
-            return Err(unknown("step", name, [].into_iter()));
+            return Err(diagnostics.unknown("step", name, [].into_iter()));
         };
         let Some(&step) = order.indices.get(name) else {
-            let unknown = unknown("step", name, order.indices.keys().copied());
+            let unknown = diagnostics.unknown("step", name, order.indices.keys().copied());
             return Err(format!("{unknown}; expected a step of the same list"));
         };
         let number = order.first.saturating_add(u16::try_from(step).unwrap_or(u16::MAX));
@@ -175,14 +197,9 @@ impl<'a> Scope<'a> {
     }
 
     /// All steps that a name could refer to, including those that have not run.
-    fn names(&self) -> Vec<&'a str> {
-        let mut names = Vec::new();
-        let mut next = self.enclosing;
-        while let Some((order, _, outer)) = next {
-            names.extend(order.indices.keys().copied());
-            next = outer.enclosing;
-        }
-        names
+    fn names(&self) -> impl Iterator<Item = &'a str> {
+        let lists = std::iter::successors(self.enclosing, |(_, _, outer)| outer.enclosing);
+        lists.flat_map(|(order, ..)| order.indices.keys().copied())
     }
 }
 

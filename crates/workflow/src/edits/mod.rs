@@ -70,6 +70,32 @@ impl<'a> Source<'a> {
     }
 }
 
+/// Sources by the step or variable that has them, so that a read is compared with only those.
+#[derive(Default)]
+struct SourceIndex<'a>(BTreeMap<Path<'a>, Vec<Source<'a>>>);
+
+impl<'a> SourceIndex<'a> {
+    fn of(sources: &[Source<'a>]) -> Self {
+        let mut index = Self::default();
+        sources.iter().for_each(|source| index.add(source));
+        index
+    }
+
+    fn add(&mut self, source: &Source<'a>) {
+        self.0.entry(owner(&source.path).to_vec()).or_default().push(source.clone());
+    }
+
+    /// The sources that a path may touch.
+    fn near(&self, path: &[&'a str]) -> &[Source<'a>] {
+        self.0.get(owner(path)).map(Vec::as_slice).unwrap_or_default()
+    }
+}
+
+/// The beginning of a path that names a step or a variable.
+fn owner<'p, 'a>(path: &'p [&'a str]) -> &'p [&'a str] {
+    path.get(..if path.first() == Some(&"steps") { 2 } else { 1 }).unwrap_or(path)
+}
+
 /// A definition with its parsed specifications.
 #[derive(Debug)]
 pub struct Edits<'a> {
@@ -145,9 +171,9 @@ impl<'a> Edits<'a> {
         let mut reach = EditReach::default();
         loop {
             self.add_origins(step, &mut sources);
-            self.add_derived(step, &mut sources);
+            let index = self.add_derived(step, &mut sources);
             for later in self.behind(step) {
-                self.examine(later, (step, has_edit), &sources, &mut reach);
+                self.examine(later, (step, has_edit), &index, &mut reach);
             }
             let arguments = || sources.iter().filter(|source| source.path[0] == "arguments");
             if reach.arguments.is_none() && arguments().next().is_some() {
@@ -211,33 +237,39 @@ impl<'a> Edits<'a> {
         }
     }
 
-    /// Adds the outputs of the steps beside `current` that read a source without waiting for it.
-    fn add_derived<'b>(&'b self, current: u16, sources: &mut Vec<Source<'b>>) {
-        let behind = self.behind(current);
+    /// Adds the outputs of the steps beside `current` that read a source without waiting for it. Returns the index
+    /// of all sources.
+    fn add_derived<'b>(&'b self, current: u16, sources: &mut Vec<Source<'b>>) -> SourceIndex<'b> {
+        let (behind, mut index) = (self.behind(current), SourceIndex::of(sources));
         for &step in self.siblings(current).iter().filter(|&step| *step != current && !behind.contains(step))
         {
             let path = self.output(step);
-            if sources.iter().any(|source| overlap(&source.path, &path)) {
+            if index.near(&path).iter().any(|source| overlap(&source.path, &path)) {
                 continue;
             }
             let read: Vec<Path<'_>> =
                 self.reads_within(step).into_iter().flat_map(|(_, text)| text.paths).collect();
-            let parts =
-                read.iter().flat_map(|read| sources.iter().filter_map(|source| source.part_behind(read)));
+            let parts = read
+                .iter()
+                .flat_map(|read| index.near(read).iter().filter_map(|source| source.part_behind(read)));
             let mut parts: BTreeSet<Path<'_>> = parts.collect();
             if sources.len() + parts.len() > SOURCES_MAX && !parts.is_empty() {
                 parts = [Vec::new()].into();
             }
-            sources.extend(parts.into_iter().map(|part| Source { path: path.clone(), part: Some(part) }));
+            for source in parts.into_iter().map(|part| Source { path: path.clone(), part: Some(part) }) {
+                index.add(&source);
+                sources.push(source);
+            }
         }
+        index
     }
 
     /// Records what a step reads of the value, behind the approval or a step around it.
-    fn examine(
-        &self,
+    fn examine<'b>(
+        &'b self,
         step: u16,
         (before, has_edit): (u16, bool),
-        sources: &[Source<'_>],
+        sources: &SourceIndex<'b>,
         reach: &mut EditReach,
     ) {
         let (node, output) = (self.node(before), self.output(before));
@@ -257,7 +289,7 @@ impl<'a> Edits<'a> {
                 || matches!(node.kind, NodeKind::Branch { .. })
                 || paths.iter().any(|path| path[..] == ["steps", node.name.as_str(), "status"]);
             for (read, source) in
-                paths.iter().flat_map(|read| sources.iter().map(move |source| (read, source)))
+                paths.iter().flat_map(|read| sources.near(read).iter().map(move |source| (read, source)))
             {
                 let Some(part) = source.part_behind(read) else { continue };
                 let is_same_part = |edited: &&Path<'_>| overlap(edited.get(3..).unwrap_or_default(), &part);

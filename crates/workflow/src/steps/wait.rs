@@ -60,7 +60,7 @@ impl Wait {
             }
             WaitFor::Approval(subject) => {
                 // The value to approve must exist when approval is requested.
-                let node = scope.sibling(&subject.value);
+                let node = scope.sibling(&subject.value, compiler.diagnostics);
                 let node =
                     node.map_err(|error| compiler.diagnostics.add(subject.at, format!("approval: {error}")));
                 machine::Wait::Approval { subject: node.ok(), by: self.by.clone(), timeout_ms }

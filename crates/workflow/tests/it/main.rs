@@ -2,6 +2,7 @@
 
 mod calls;
 mod fuzz;
+mod large;
 mod profiles;
 mod reference;
 mod schema;
