@@ -912,9 +912,11 @@ definitions:
       is 1.
 
       A step is given only the paths that it names, so a map costs the same for each item however large its input is.
-      That holds for fields, for lookups by a literal or by another path (`input.items[index]`), and for `has(…)`,
-      `size(…)` and a template's `length`. Any other use reads the enclosing value: `input.items[index + 1]` reads the
-      whole list. An expression with nested macros, and one that fails, reads the whole of each variable that it names.
+      That holds for fields, `has(…)`, `size(…)`, a template's `length`, `in` an object, and lookups such as
+      `input.items[index + 1]`. Their keys may use paths, sizes, arithmetic, conditions, joined texts, `int`, `string`,
+      `lower`, `upper`, `trim`, and the variables of macros, loops and `set`. Any other use, such as a slice, reads the
+      enclosing value. An expression with nested macros, and one that fails, reads the whole of each variable that
+      it names.
 
       A `value` step that is just `input`, `item`, `last` or `steps.ID.output` passes the stored value on without
       reading it. Other plain paths, and templates of text and plain paths, only copy. Everything else runs in a

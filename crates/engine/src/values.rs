@@ -29,6 +29,8 @@ pub const READ_BYTES_MAX: usize = 2 * limits::LARGE_VALUE_BYTES_MAX + (1 << 20);
 const CONVERSATION_BYTES_MAX: usize = 64 << 20;
 /// Size up to which a value is scanned anew whenever a step looks into it, in bytes.
 const UNCACHED_BYTES_MAX: usize = 16 << 10;
+/// The same for a step within another: the items of a map look into the same value, so that scans would add up.
+const NESTED_UNCACHED_BYTES_MAX: usize = 4 << 10;
 /// What reading the output of a map's item costs, as the bytes that could be copied meanwhile.
 const ITEM_COST_BYTES: usize = 4 << 10;
 /// The size that is assumed for the output of a map's item before it is read, in bytes.
@@ -77,6 +79,7 @@ pub struct Values<'a, R> {
     definition: &'a Definition,
     /// Maximum size of a text that it builds, and of a value that it loads, in bytes.
     bytes_max: usize,
+    uncached_bytes_max: usize,
     /// The JSON text that stands for `arguments` instead of what the model wrote.
     arguments: Option<&'a Bytes>,
 }
@@ -99,7 +102,14 @@ enum Part<'a> {
 impl<'a, R: Read> Values<'a, R> {
     /// Reads values of a session that runs `definition`.
     pub fn new(view: &'a R, session: SessionId, definition: &'a Definition) -> Self {
-        Self { view, session, definition, bytes_max: READ_BYTES_MAX, arguments: None }
+        Self {
+            view,
+            session,
+            definition,
+            bytes_max: READ_BYTES_MAX,
+            uncached_bytes_max: UNCACHED_BYTES_MAX,
+            arguments: None,
+        }
     }
 
     /// The same values, with other `arguments` if there are any.
@@ -187,7 +197,7 @@ impl<'a, R: Read> Values<'a, R> {
 
     fn indexed(&self, stored: &Bytes) -> Result<Arc<Indexed>, Error> {
         let len = machine::value_len(stored);
-        if len <= UNCACHED_BYTES_MAX {
+        if len <= self.uncached_bytes_max {
             return self.view.content(stored).map(Indexed::new).ok_or(Error::MissingChunk);
         }
         if let Some(indexed) = Indexed::cached(stored) {

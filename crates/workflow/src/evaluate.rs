@@ -6,9 +6,10 @@
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-pub use crate::template::RENDERED_BYTES_MAX;
+pub use crate::template::{RENDERED_BYTES_MAX, TEMPLATE_DEPTH_MAX, TEMPLATE_FUEL};
 use crate::{
     expression::Expression,
+    json::DEPTH_MAX,
     plain,
     references::{ERROR, VARIABLES},
     selection::Path,
@@ -19,7 +20,7 @@ use crate::{
 };
 
 /// Maximum number of items that nested macros of an expression may visit: about a second of work.
-const VISITS_MAX: u64 = 1_000_000;
+pub const VISITS_MAX: u64 = 1_000_000;
 
 /// Maximum length of the template line that an error quotes, in characters.
 const QUOTED_CHARS_MAX: usize = 120;
@@ -306,9 +307,25 @@ pub(crate) fn value_with_cel(text: &str, variables: &Value) -> Result<Value, Err
     let expression = Expression::parse(text).map_err(fail)?;
     let visits = visits(&expression, variables);
     if visits > VISITS_MAX {
-        return Err(fail(format!("nested macros may visit up to {visits} items; the limit is {VISITS_MAX}")));
+        return Err(fail(format!(
+            "nested macros may visit up to {visits} items, which is the length of the longest list or object to the \
+             power of their depth; the limit is {VISITS_MAX}"
+        )));
     }
-    expression.evaluate(variables).map_err(fail)
+    let value = expression.evaluate(variables).map_err(fail)?;
+    match depth(&value) {
+        ..=DEPTH_MAX => Ok(value),
+        depth => Err(fail(format!("its value is nested {depth} levels deep; the limit is {DEPTH_MAX}"))),
+    }
+}
+
+/// The levels of lists and objects in a value.
+fn depth(value: &Value) -> usize {
+    match value {
+        Value::Array(items) => 1 + items.iter().map(depth).max().unwrap_or(0),
+        Value::Object(fields) => 1 + fields.values().map(depth).max().unwrap_or(0),
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => 0,
+    }
 }
 
 /// Upper bound on the number of items that an expression's innermost macro visits.
@@ -420,7 +437,7 @@ mod tests {
     fn templates_have_a_limited_number_of_steps() {
         let template = "{% for a in range(9999) %}{% for b in range(9999) %}x{% endfor %}{% endfor %}";
         let error = render(template, &json!({})).unwrap_err().to_string();
-        assert!(error.contains("fuel"), "{error}");
+        assert!(error.contains("out of fuel; the limit is 200000 units"), "{error}");
     }
 
     #[test]

@@ -4,17 +4,24 @@
 //! read; those of a list are named by their positions. The variable [`SHAPE`] says where that is so. A text yields the
 //! same result as with whole variables, and fails if it fails with those, although its message may say less.
 
-use std::collections::BTreeMap;
+mod term;
+
+use std::{cell::Cell, collections::BTreeMap};
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+pub use self::term::{Binary, KEY_BYTES_MAX, Scalar, Source, Term, Unary};
 use crate::references::VARIABLES;
 
 /// The variable that holds the [`Shape`] of narrowed variables. No text can name it.
 pub const SHAPE: &str = "$shape";
 /// Maximum number of keys in a path. What lies deeper is read as a whole.
-pub(crate) const KEYS_MAX: usize = 32;
+const KEYS_MAX: usize = 32;
+/// Maximum size of the term for which a name stands, in bytes.
+const BOUND_BYTES_MAX: usize = 1 << 10;
+/// How often the keys of a text can use such names. Each use is a copy of the term.
+const BOUND_USES_MAX: usize = 64;
 
 /// One step from a value to a member.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -23,8 +30,10 @@ pub enum Key {
     Name(String),
     /// An element, as in `a[3]`.
     Position(usize),
-    /// The member that the value at another path names, as in `a[index]`.
-    Computed(Vec<Key>),
+    /// A member that depends on the variables, as in `a[index + 1]`.
+    Computed(Term),
+    /// Any element, which a macro or a loop has given a name.
+    Each,
 }
 
 /// A part of the variables that a text reads.
@@ -53,6 +62,15 @@ impl Shape {
         Self::deserialize(variables.get(SHAPE)?).ok()
     }
 
+    /// Whether [`Self::find`] can follow a path.
+    pub(crate) fn can_find(keys: &[Key]) -> bool {
+        keys.iter().all(|key| match key {
+            Key::Name(_) | Key::Position(_) => true,
+            Key::Computed(Term::Value(keys)) => Self::can_find(keys),
+            Key::Computed(_) | Key::Each => false,
+        })
+    }
+
     /// The value at a path of variables with this shape, and its own shape if it is narrowed.
     pub(crate) fn find<'v>(&self, variables: &'v Value, keys: &[Key]) -> Option<(&'v Value, Option<&Self>)> {
         let (mut value, mut shape) = (variables, Some(self));
@@ -60,10 +78,11 @@ impl Shape {
             let name = match key {
                 Key::Name(name) => name.clone(),
                 Key::Position(position) => position.to_string(),
-                Key::Computed(keys) => match self.find(variables, keys)?.0 {
+                Key::Computed(Term::Value(keys)) => match self.find(variables, keys)?.0 {
                     Value::String(name) => name.clone(),
                     other => other.as_u64()?.to_string(),
                 },
+                Key::Computed(_) | Key::Each => return None,
             };
             value = match value {
                 Value::Array(items) => items.get(name.parse::<usize>().ok()?)?,
@@ -81,21 +100,38 @@ pub(crate) struct Selection {
     paths: Vec<Path>,
     /// The variables whose names the text gives to values of its own, wherever it does so.
     shadowed: Vec<&'static str>,
+    /// All that the text has bound to each other name so far, in whichever scope; `None` if that is unknown.
+    bound: BTreeMap<String, Option<Term>>,
+    bound_uses: Cell<usize>,
 }
 
 impl Selection {
+    /// Adds a path, but not those from which its keys are computed.
     pub(crate) fn add(&mut self, keys: Vec<Key>, is_whole: bool) {
-        for key in &keys {
-            if let Key::Computed(keys) = key {
-                self.add(keys.clone(), true);
-            }
-        }
         self.paths.push(Path { keys, is_whole });
     }
 
-    /// Notes that the text binds a name.
-    pub(crate) fn bind(&mut self, name: &str) {
-        self.shadowed.extend(VARIABLES.into_iter().find(|variable| *variable == name));
+    /// Notes that the text binds a name to a term, or to something else.
+    pub(crate) fn bind(&mut self, name: &str, term: Option<Term>) {
+        let variable = VARIABLES.into_iter().find(|variable| *variable == name);
+        self.shadowed.extend(variable.filter(|variable| !self.shadowed.contains(variable)));
+        let term = match (self.bound.remove(name), term) {
+            (None, term) => term,
+            (Some(Some(known)), Some(term)) if known == term => Some(term),
+            (Some(Some(known)), Some(term)) => Some(Term::Either(vec![known, term])),
+            _ => None,
+        };
+        self.bound.insert(name.to_owned(), term.filter(|term| term.bytes() <= BOUND_BYTES_MAX));
+    }
+
+    /// Notes that from here on, a name may also stand for what the text binds further down.
+    pub(crate) fn distrust_names(&mut self) {
+        self.bound_uses.set(BOUND_USES_MAX);
+    }
+
+    /// Where the search for a term begins.
+    pub(crate) fn context(&self) -> Context<'_> {
+        Context { selection: self, depth: 0, is_key: false }
     }
 
     /// The number of keys at the beginning of a path that certainly mean what the variables have.
@@ -104,8 +140,8 @@ impl Selection {
             return 0;
         }
         let is_certain = |key: &&Key| match key {
-            Key::Computed(keys) => self.certain_len(keys) == keys.len(),
-            Key::Name(_) | Key::Position(_) => true,
+            Key::Computed(term) => term.all_paths(&|keys| self.certain_len(keys) == keys.len()),
+            Key::Name(_) | Key::Position(_) | Key::Each => true,
         };
         keys.iter().take_while(is_certain).count()
     }
@@ -117,6 +153,37 @@ impl Selection {
             Path { keys: path.keys[..len.max(1)].to_vec(), is_whole: path.is_whole || len < path.keys.len() }
         };
         self.paths.iter().map(certain).collect()
+    }
+}
+
+/// Where a part of a text is within a term.
+#[derive(Clone, Copy)]
+pub(crate) struct Context<'a> {
+    selection: &'a Selection,
+    depth: usize,
+    /// Whether it yields a key. Elsewhere, a bound name adds nothing: its value has been read as a whole.
+    is_key: bool,
+}
+
+impl Context<'_> {
+    /// That of an operand; `None` if it is too deep.
+    pub(crate) fn deeper(self) -> Option<Self> {
+        (self.depth < KEYS_MAX).then_some(Self { depth: self.depth + 1, ..self })
+    }
+
+    pub(crate) fn of_key(self) -> Self {
+        Self { is_key: true, ..self }
+    }
+
+    /// What a name stands for.
+    pub(crate) fn variable(self, name: &str) -> Option<Term> {
+        let Selection { bound, bound_uses, .. } = self.selection;
+        root(name).map(Term::Value).or_else(|| {
+            let term =
+                bound.get(name)?.as_ref().filter(|_| self.is_key && bound_uses.get() < BOUND_USES_MAX)?;
+            bound_uses.set(bound_uses.get() + 1);
+            Some(term.clone())
+        })
     }
 }
 

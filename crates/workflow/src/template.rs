@@ -1,10 +1,11 @@
 //! Templates in the language of Jinja (<https://docs.rs/minijinja/latest/minijinja/syntax/>): checking and rendering.
 
+mod depth;
 mod filters;
 mod paths;
 pub(crate) mod strict;
 
-use std::{error::Error as _, io, sync::LazyLock};
+use std::{collections::HashMap, error::Error as _, io, sync::LazyLock};
 
 use minijinja::{
     Environment, ErrorKind, UndefinedBehavior,
@@ -17,14 +18,18 @@ use serde_json::Value;
 
 use crate::{
     references::{Field, References},
-    selection::{Selection, Shape},
+    selection::{Context, Selection, Shape, Term},
     suggestion::unknown,
 };
 
 /// Maximum size of a rendered template, in bytes, beyond twice the size of large variables.
 pub const RENDERED_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// Fuel for rendering one template: about one unit per output token or iteration.
-const TEMPLATE_FUEL: u64 = 200_000;
+/// Fuel for rendering one template: a unit for each operation, and for every 64 bytes that it makes.
+pub const TEMPLATE_FUEL: u64 = 200_000;
+/// Maximum length of a chain of operators, filters, members or `elif`s.
+pub const TEMPLATE_DEPTH_MAX: usize = 5_000;
+/// Maximum number of loops and `with` blocks that run inside one another.
+const FRAMES_MAX: usize = 32;
 /// Size from which variables raise the limits of a template, in bytes.
 const LARGE_BYTES: usize = machine::limits::VALUE_BYTES_MAX;
 
@@ -60,7 +65,7 @@ fn environment() -> Environment<'static> {
     let mut environment = Environment::new();
     environment.set_undefined_behavior(UndefinedBehavior::Strict);
     environment.set_fuel(Some(TEMPLATE_FUEL));
-    environment.set_recursion_limit(32);
+    environment.set_recursion_limit(FRAMES_MAX);
     environment.set_auto_escape_callback(|_| minijinja::AutoEscape::None);
     // Without `namespace`, no value outlives an iteration, so a loop cannot keep doubling a string.
     environment.remove_global("namespace");
@@ -81,10 +86,29 @@ pub(crate) struct Failure {
 impl Failure {
     fn new(error: &minijinja::Error) -> Self {
         let kind = error.kind();
-        let reason = error.detail().map_or_else(|| kind.to_string(), |detail| format!("{kind}: {detail}"));
+        let reason = match error.detail() {
+            Some("template exceeds maximum recursion limits") => {
+                "blocks and brackets can be nested at most 150 levels deep, and a bracket counts twice"
+                    .to_owned()
+            }
+            Some("recursion limit exceeded") => {
+                format!("fewer than {FRAMES_MAX} loops and `with` blocks can run inside one another")
+            }
+            Some(detail) => format!("{kind}: {detail}"),
+            None => kind.to_string(),
+        };
         let line = error.line().unwrap_or_default();
         let unfit = error.source().and_then(|source| source.downcast_ref()).copied();
         Self { reason: if line == 0 { reason } else { format!("line {line}: {reason}") }, line, unfit }
+    }
+
+    /// The failure of a template that had this much fuel.
+    fn with_fuel(error: &minijinja::Error, fuel: u64) -> Self {
+        let mut failure = Self::new(error);
+        if error.kind() == ErrorKind::OutOfFuel {
+            failure.reason += &format!("; the limit is {fuel} units, one for each operation or 64 bytes");
+        }
+        failure
     }
 }
 
@@ -95,9 +119,10 @@ impl Failure {
 /// The template is invalid. The error says why.
 pub(crate) fn references(template: &str) -> Result<References, String> {
     let fail = |error: minijinja::Error| Failure::new(&error).reason;
+    depth::check(template)?;
     ENVIRONMENT.template_from_str(template).map_err(fail)?;
     let parsed = machinery::parse(template, "", minijinja::syntax::SyntaxConfig::default()).map_err(fail)?;
-    let mut walk = Walk { found: References::default(), bound: Vec::new(), selection: None };
+    let mut walk = Walk { found: References::default(), bound: Bound::default(), selection: None };
     walk.statement(&parsed);
     Ok(walk.found)
 }
@@ -106,7 +131,7 @@ pub(crate) fn references(template: &str) -> Result<References, String> {
 pub(crate) fn selection(template: &str) -> Option<Selection> {
     let parsed = machinery::parse(template, "", minijinja::syntax::SyntaxConfig::default()).ok()?;
     let selection = Some(Selection::default());
-    let mut walk = Walk { found: References::default(), bound: Vec::new(), selection };
+    let mut walk = Walk { found: References::default(), bound: Bound::default(), selection };
     walk.statement(&parsed);
     walk.selection
 }
@@ -139,8 +164,8 @@ pub(crate) fn render_strictly(
 ) -> Result<String, Failure> {
     let bytes = size(variables);
     let variables = paths::to_minijinja(variables, Shape::read(variables).as_ref());
-    let text =
-        strict::render(template, variables, booleans, fuel(bytes)).map_err(|error| Failure::new(&error))?;
+    let text = strict::render(template, variables, booleans, fuel(bytes))
+        .map_err(|error| Failure::with_fuel(&error, fuel(bytes)))?;
     if text.len() > rendered_bytes_max(bytes) {
         let reason = format!("renders to more than {} bytes", rendered_bytes_max(bytes));
         return Err(Failure { reason, line: 0, unfit: None });
@@ -160,7 +185,7 @@ pub(crate) fn render(template: &str, variables: &Value) -> Result<String, Failur
     let parsed = environment.template_from_str(template).map_err(|error| Failure::new(&error))?;
     let variables = paths::to_minijinja(variables, Shape::read(variables).as_ref());
     if let Err(error) = parsed.render_captured_to(variables, &mut rendered) {
-        let failure = Failure::new(&error);
+        let failure = Failure::with_fuel(&error, fuel(bytes));
         let is_too_large = rendered.text.len() >= rendered.bytes_max;
         return Err(if is_too_large {
             Failure { reason: rendered.too_large().to_string(), ..failure }
@@ -199,11 +224,37 @@ impl io::Write for Rendered {
     }
 }
 
+/// The names that a template binds in the current scope.
+#[derive(Default)]
+struct Bound<'t> {
+    names: Vec<&'t str>,
+    /// Where each of them is first in that list.
+    positions: HashMap<&'t str, usize>,
+}
+
+impl<'t> Bound<'t> {
+    fn push(&mut self, name: &'t str) {
+        self.positions.entry(name).or_insert(self.names.len());
+        self.names.push(name);
+    }
+
+    fn contains(&self, name: &str) -> bool {
+        self.positions.contains_key(name)
+    }
+
+    fn truncate(&mut self, len: usize) {
+        for name in self.names.drain(len..) {
+            if self.positions.get(name).is_some_and(|position| *position >= len) {
+                self.positions.remove(name);
+            }
+        }
+    }
+}
+
 /// Collects the references in a template.
 struct Walk<'t> {
     found: References,
-    /// The variables that the template itself binds in the current scope.
-    bound: Vec<&'t str>,
+    bound: Bound<'t>,
     /// Set if the walk collects paths instead of references, as long as these cover what the template reads.
     selection: Option<Selection>,
 }
@@ -215,7 +266,7 @@ impl<'t> Walk<'t> {
 
     /// Visits statements whose variables are only bound inside them.
     fn block(&mut self, targets: &[&Expr<'t>], statements: &[Stmt<'t>]) {
-        let outer = self.bound.len();
+        let outer = self.bound.names.len();
         targets.iter().for_each(|target| self.bind(target));
         self.statements(statements);
         self.bound.truncate(outer);
@@ -228,7 +279,9 @@ impl<'t> Walk<'t> {
             Stmt::EmitRaw(_) => {}
             Stmt::ForLoop(node) => {
                 self.expression(&node.iter);
-                let outer = self.bound.len();
+                self.assign(&node.target, |context| paths::element(&node.iter, context));
+                self.selection.iter_mut().filter(|_| node.recursive).for_each(Selection::distrust_names);
+                let outer = self.bound.names.len();
                 self.bind(&node.target);
                 self.bound.push("loop");
                 node.filter_expr.iter().for_each(|node| self.expression(node));
@@ -242,17 +295,22 @@ impl<'t> Walk<'t> {
                 self.statements(&node.false_body);
             }
             Stmt::WithBlock(node) => {
-                node.assignments.iter().for_each(|(_, value)| self.expression(value));
+                for (target, value) in &node.assignments {
+                    self.expression(value);
+                    self.assign(target, |context| paths::term(value, context));
+                }
                 let targets: Vec<_> = node.assignments.iter().map(|(target, _)| target).collect();
                 self.block(&targets, &node.body);
             }
             Stmt::Set(node) => {
                 self.expression(&node.expr);
+                self.assign(&node.target, |context| paths::term(&node.expr, context));
                 self.bind(&node.target);
             }
             Stmt::SetBlock(node) => {
                 self.block(&[], &node.body);
                 node.filter.iter().for_each(|filter| self.expression(filter));
+                self.assign(&node.target, |_| None);
                 self.bind(&node.target);
             }
             Stmt::AutoEscape(node) => {
@@ -269,15 +327,18 @@ impl<'t> Walk<'t> {
 
     fn bind(&mut self, target: &Expr<'t>) {
         match target {
-            Expr::Var(name) => {
-                self.bound.push(name.id);
-                if let Some(selection) = &mut self.selection {
-                    selection.bind(name.id);
-                }
-            }
+            Expr::Var(name) => self.bound.push(name.id),
             Expr::List(node) => node.items.iter().for_each(|target| self.bind(target)),
             Expr::Tuple(node) => node.items.iter().for_each(|target| self.bind(target)),
             other => self.expression(other),
+        }
+    }
+
+    /// Tells the selection what the names in a target stand for.
+    fn assign(&mut self, target: &Expr<'t>, value: impl FnOnce(Context<'_>) -> Option<Term>) {
+        if let Some(selection) = &mut self.selection {
+            let term = value(selection.context().of_key());
+            paths::bind(target, term, selection);
         }
     }
 
@@ -288,7 +349,7 @@ impl<'t> Walk<'t> {
             selection.add(keys, true);
         }
         self.note_debug(name);
-        if !self.bound.contains(&name) && !ENVIRONMENT.globals().any(|(global, _)| global == name) {
+        if !self.bound.contains(name) && !ENVIRONMENT.globals().any(|(global, _)| global == name) {
             self.found.variable(name, field);
         }
     }
@@ -301,8 +362,8 @@ impl<'t> Walk<'t> {
     }
 
     fn expression(&mut self, expr: &Expr<'t>) {
-        if self.selection.as_mut().is_some_and(|selection| paths::select(expr, selection)) {
-            return;
+        if let Some(keys) = self.selection.as_mut().and_then(|selection| paths::select(expr, selection)) {
+            return self.expressions(keys);
         }
         match expr {
             Expr::Var(name) => self.variable(name.id, &Field::Whole),
@@ -366,14 +427,14 @@ impl<'t> Walk<'t> {
             CallType::Function(name) => {
                 self.note_debug(name);
                 let is_known =
-                    self.bound.contains(&name) || ENVIRONMENT.globals().any(|(global, _)| global == name);
+                    self.bound.contains(name) || ENVIRONMENT.globals().any(|(global, _)| global == name);
                 if !is_known {
                     let known = ENVIRONMENT.globals().map(|(global, _)| global);
                     self.found.report(unknown("function", name, known));
                 }
             }
             // `loop.cycle` and `loop.changed`. Values have no methods, only filters.
-            CallType::Method(Expr::Var(root), _) if root.id == "loop" && self.bound.contains(&"loop") => {}
+            CallType::Method(Expr::Var(root), _) if root.id == "loop" && self.bound.contains("loop") => {}
             CallType::Method(root, name) => {
                 self.expression(root);
                 self.found.report(format!(

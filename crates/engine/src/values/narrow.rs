@@ -21,7 +21,7 @@ use workflow::{
 };
 
 use self::lookup::Lookup;
-use super::{Error, JsonWriter, Part, Values, indexed::unquoted};
+use super::{Error, JsonWriter, NESTED_UNCACHED_BYTES_MAX, Part, Values, indexed::unquoted};
 
 /// Approximate memory for the paths of texts, in bytes.
 const PATHS_BYTES: u64 = 32 << 20;
@@ -133,6 +133,13 @@ impl Part<'_> {
 impl<'a, R: Read> Values<'a, R> {
     /// Reads what a request needs in `scope`.
     pub(crate) fn prepare(&self, scope: ScopeId, request: &EvalRequest) -> Result<Prepared, Error> {
+        if scope == ScopeId(0) {
+            return self.narrow(scope, request);
+        }
+        Self { uncached_bytes_max: NESTED_UNCACHED_BYTES_MAX, ..*self }.narrow(scope, request)
+    }
+
+    fn narrow(&self, scope: ScopeId, request: &EvalRequest) -> Result<Prepared, Error> {
         let texts = texts(request);
         let root = self.named(scope, &texts)?;
         let copied = match request {
@@ -172,7 +179,9 @@ impl<'a, R: Read> Values<'a, R> {
         let Some(names) = plain::path(text) else { return Ok(None) };
         let mut part = root.clone();
         for name in names {
-            let Some(inner) = self.open(part)?.member(&Member::Name(name.to_owned())) else { return Ok(None) };
+            let Some(inner) = self.open(part)?.member(&Member::Name(name.to_owned())) else {
+                return Ok(None);
+            };
             part = inner;
         }
         Ok(Some(part))

@@ -11,7 +11,7 @@ use std::{
 };
 
 use cel::{
-    Context, Env, ExecutionError, IdedExpr,
+    Context, Env, ExecutionError, IdedExpr, ParseError, ParseErrors,
     common::ast::{CallExpr, ComprehensionExpr, EntryExpr, Expr, LiteralValue, operators},
     objects::Key,
 };
@@ -24,7 +24,9 @@ use crate::{
 };
 
 /// Maximum length of an expression, in characters.
-const EXPRESSION_LEN_MAX: usize = 2_000;
+const EXPRESSION_LEN_MAX: u16 = 2_000;
+/// How the library's errors about the depth of an expression begin.
+const TOO_DEEP: &str = "Recursion limit of";
 
 /// Functions and macros to suggest for a misspelt name.
 const FUNCTIONS: [&str; 19] = [
@@ -63,18 +65,17 @@ pub(crate) struct Expression(IdedExpr);
 
 impl Expression {
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
-        if text.chars().count() > EXPRESSION_LEN_MAX {
+        if text.chars().count() > usize::from(EXPRESSION_LEN_MAX) {
             return Err(format!("an expression has at most {EXPRESSION_LEN_MAX} characters"));
         }
-        let parsed = LIBRARY.parser().parse(text).map_err(|errors| {
-            // After its first line, the library only draws the position.
-            let errors = errors.to_string();
-            let first = errors.lines().next().unwrap_or_default();
-            first
-                .strip_prefix("ERROR: <input>:")
-                .map_or_else(|| first.to_owned(), |rest| format!("at {rest}"))
-        })?;
-        Ok(Self(parsed))
+        // The library has one limit for nesting and for chains such as `a + b + c`. A link of a chain takes little
+        // stack, so those may be as long as the text.
+        let parsed =
+            LIBRARY.parser().parse(text).or_else(|errors| match errors.errors.iter().all(is_long_chain) {
+                true => LIBRARY.parser().max_recursion_depth(EXPRESSION_LEN_MAX).parse(text),
+                false => Err(errors),
+            });
+        parsed.map(Self).map_err(|errors| syntax_error(&errors))
     }
 
     pub(crate) fn references(&self) -> References {
@@ -111,6 +112,22 @@ impl Expression {
         let value = cel::Value::resolve(&self.0, &context).map_err(|error| error.to_string())?;
         value.json().map_err(|error| error.to_string())
     }
+}
+
+/// Whether an error is about the length of a chain of operators, members or calls.
+fn is_long_chain(error: &ParseError) -> bool {
+    error.msg.starts_with(TOO_DEEP)
+}
+
+fn syntax_error(errors: &ParseErrors) -> String {
+    let error = errors.errors.iter().find(|error| !is_long_chain(error));
+    let error = error.map_or_else(|| errors.to_string(), ToString::to_string);
+    // After its first line, the library only draws the position.
+    let first = error.lines().next().unwrap_or_default();
+    if first.contains(TOO_DEEP) {
+        return "brackets and conditions can be nested at most 96 levels deep".to_owned();
+    }
+    first.strip_prefix("ERROR: <input>:").map_or_else(|| first.to_owned(), |rest| format!("at {rest}"))
 }
 
 /// Converts JSON to CEL. A number without a fraction becomes an integer, even if written as `2.0`.
@@ -328,6 +345,8 @@ mod tests {
             ("steps[input.name]", "`steps` must be followed by a step id"),
             ("Point{x: 1}", "unknown type `Point`"),
             ("1 +", ""),
+            (format!("{}1{}", "(".repeat(999), ")".repeat(999)).as_str(), "nested at most 96 levels deep"),
+            (format!("1{} )", "+1".repeat(99)).as_str(), "Syntax error"),
         ] {
             let found = errors(text);
             assert!(found.len() == 1 && found[0].contains(expected), "{text}: {found:?}");

@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 
 use cel::{
+    IdedExpr,
     common::{
         ast::{CallExpr, EntryExpr, Expr, LiteralValue, operators},
         types::CelInt,
@@ -12,71 +13,132 @@ use cel::{
 use serde_json::Value;
 
 use super::{parts, to_cel};
-use crate::selection::{Key, Selection, Shape, root};
+use crate::selection::{Binary, Context, Key, Scalar, Selection, Shape, Term, Unary};
 
-/// The path that an expression is, such as `input.items[index].name`.
-fn path(expr: &Expr) -> Option<Vec<Key>> {
-    let (operand, key) = match expr {
-        Expr::Ident(name) => return root(name),
-        Expr::Select(select) if !select.test => (&select.operand.expr, Key::Name(select.field.clone())),
-        Expr::Call(call) if call.func_name == operators::INDEX => lookup(call)?,
+/// The term that an expression is, such as `input.items[index + 1].name`.
+fn term(expr: &Expr, context: Context<'_>) -> Option<Term> {
+    let context = context.deeper()?;
+    match expr {
+        Expr::Ident(name) => context.variable(name),
+        Expr::Literal(LiteralValue::String(text)) => {
+            Some(Term::Constant(Scalar::Text(text.inner().to_owned())))
+        }
+        Expr::Literal(LiteralValue::Int(number)) => Some(Term::Constant(Scalar::Integer(*number.inner()))),
+        Expr::Select(select) if !select.test => {
+            term(&select.operand.expr, context)?.member(Key::Name(select.field.clone()))
+        }
+        Expr::Call(call) => called(call, context),
+        _ => None,
+    }
+}
+
+fn called(call: &CallExpr, context: Context<'_>) -> Option<Term> {
+    let of = |operand: &IdedExpr| term(&operand.expr, context);
+    let operands: Vec<&IdedExpr> = call.target.as_deref().into_iter().chain(&call.args).collect();
+    let (operator, left, right) = match (call.func_name.as_str(), &operands[..]) {
+        (operators::INDEX, &[operand, key]) => return lookup(operand, key, context),
+        (operators::CONDITIONAL, &[_, then, otherwise]) => {
+            return Some(Term::Either(vec![of(then)?, of(otherwise)?]));
+        }
+        (operators::NEGATE, &[operand]) => return Some(of(operand)?.negated()),
+        ("size", &[operand]) => return of(operand)?.size(),
+        ("string", &[operand]) => return Some(of(operand)?.unary(Unary::ToText)),
+        ("int", &[operand]) => {
+            return Some(match of(operand)? {
+                Term::Binary(Binary::Divide, left, right) => Term::Binary(Binary::Quotient, left, right),
+                other => other.unary(Unary::ToInteger),
+            });
+        }
+        (operators::ADD, &[left, right]) => (Binary::Add, left, right),
+        (operators::SUBSTRACT, &[left, right]) => (Binary::Subtract, left, right),
+        (operators::MULTIPLY, &[left, right]) => (Binary::Multiply, left, right),
+        (operators::DIVIDE, &[left, right]) => (Binary::Divide, left, right),
+        (operators::MODULO, &[left, right]) => (Binary::Remainder, left, right),
         _ => return None,
     };
-    member(operand, key)
+    Some(of(left)?.binary(operator, of(right)?))
 }
 
-fn member(operand: &Expr, key: Key) -> Option<Vec<Key>> {
-    let mut keys = path(operand)?;
-    keys.push(key);
-    Some(keys)
+fn lookup(operand: &IdedExpr, key: &IdedExpr, context: Context<'_>) -> Option<Term> {
+    term(&operand.expr, context)?.member(term(&key.expr, context.of_key())?.into_key())
 }
 
-/// The operand and the key of a lookup such as `a[b]`.
-fn lookup(call: &CallExpr) -> Option<(&Expr, Key)> {
-    let [operand, key] = &call.args[..] else { return None };
-    let key = match &key.expr {
-        Expr::Literal(LiteralValue::String(name)) => Key::Name(name.inner().to_owned()),
-        Expr::Literal(LiteralValue::Int(position)) => Key::Position(usize::try_from(*position.inner()).ok()?),
-        computed => Key::Computed(path(computed)?),
+/// Any element of the list that a macro visits.
+fn element(list: &Expr, context: Context<'_>) -> Option<Term> {
+    match list {
+        Expr::List(list) if list.optional_indices.is_empty() => {
+            let elements = list.elements.iter().map(|element| term(&element.expr, context));
+            elements.collect::<Option<_>>().map(Term::Either)
+        }
+        _ => term(list, context)?.member(Key::Each),
+    }
+}
+
+/// The path that an expression reads, and whether it needs the whole value there.
+fn read(expr: &Expr, context: Context<'_>) -> Option<(Vec<Key>, bool)> {
+    let (found, is_whole) = match expr {
+        Expr::Select(select) if select.test => {
+            (term(&select.operand.expr, context)?.member(Key::Name(select.field.clone()))?, false)
+        }
+        Expr::Call(call) => match (call.func_name.as_str(), &call.args[..]) {
+            // Their result is an optional value, so no path leads further.
+            (operators::OPT_SELECT | operators::OPT_INDEX, [operand, key]) => {
+                (lookup(operand, key, context)?, true)
+            }
+            (operators::IN, [key, operand]) => {
+                let name = term(&key.expr, context.of_key())?.unary(Unary::Name);
+                (term(&operand.expr, context)?.member(name.into_key())?, false)
+            }
+            _ => (term(expr, context)?, true),
+        },
+        _ => (term(expr, context)?, true),
     };
-    Some((&operand.expr, key))
-}
-
-/// The path in `size(path)` or `path.size()`.
-fn measured(expr: &Expr) -> Option<Vec<Key>> {
-    let Expr::Call(call) = expr else { return None };
-    match (call.func_name.as_str(), call.target.as_deref(), &call.args[..]) {
-        ("size", None, [operand]) | ("size", Some(operand), []) => path(&operand.expr),
+    match found {
+        Term::Value(keys) => Some((keys, is_whole)),
+        Term::Size(keys) => {
+            // The library would count the members that are present, unless `replace_sizes` finds the value.
+            let is_whole = !Shape::can_find(&keys);
+            Some((keys, is_whole))
+        }
         _ => None,
     }
 }
 
 /// Adds what an expression reads.
 pub(super) fn select(expr: &Expr, selection: &mut Selection) {
-    let read = match expr {
-        Expr::Select(select) if select.test => {
-            member(&select.operand.expr, Key::Name(select.field.clone())).map(|keys| (keys, false))
+    if let Expr::Comprehension(node) = expr {
+        let element = element(&node.iter_range.expr, selection.context().of_key());
+        selection.bind(&node.iter_var, element.filter(|_| node.iter_var2.is_none()));
+        node.iter_var2.iter().for_each(|name| selection.bind(name, None));
+    }
+    match read(expr, selection.context()) {
+        Some((keys, is_whole)) => {
+            selection.add(keys, is_whole);
+            select_keys(expr, selection);
         }
-        // Its result is an optional value, so no path leads further.
-        Expr::Call(call) if call.func_name == operators::OPT_SELECT => {
-            lookup(call).and_then(|(operand, key)| member(operand, key)).map(|keys| (keys, true))
-        }
-        Expr::Comprehension(node) => {
-            selection.bind(&node.iter_var);
-            node.iter_var2.iter().for_each(|name| selection.bind(name));
-            None
-        }
-        _ => path(expr).map(|keys| (keys, true)).or_else(|| measured(expr).map(|keys| (keys, false))),
-    };
-    match read {
-        Some((keys, is_whole)) => selection.add(keys, is_whole),
         None => parts(expr, &mut |part, _| select(part, selection)),
+    }
+}
+
+/// Adds what the keys read, in an expression that [`read`] has accepted.
+fn select_keys(expr: &Expr, selection: &mut Selection) {
+    if let Expr::Call(call) = expr
+        && let [left, right] = &call.args[..]
+    {
+        let (operand, key) = if call.func_name == operators::IN { (right, left) } else { (left, right) };
+        select_keys(&operand.expr, selection);
+        select(&key.expr, selection);
+    } else {
+        parts(expr, &mut |operand, _| select_keys(operand, selection));
     }
 }
 
 /// Replaces the size of each narrowed value with the size that it has as a whole.
 pub(super) fn replace_sizes(expr: &mut Expr, selection: &Selection, shape: &Shape, variables: &Value) {
-    let keys = measured(expr).filter(|keys| selection.certain_len(keys) == keys.len());
+    let keys = match term(expr, selection.context()) {
+        Some(Term::Size(keys)) if selection.certain_len(&keys) == keys.len() => Some(keys),
+        _ => None,
+    };
     if let Some((_, Some(narrowed))) = keys.and_then(|keys| shape.find(variables, &keys)) {
         let len = i64::try_from(narrowed.len).unwrap_or(i64::MAX);
         *expr = Expr::Literal(LiteralValue::Int(CelInt::from(len)));

@@ -36,7 +36,8 @@ impl Session {
             Self { tables: MemoryTables::default(), definition: Arc::clone(&definition), work: Vec::new() };
         let items: Vec<Value> =
             (0..len).map(|n| json!({"n": n, "key": "de", "tags": ["a\"", "ö"]})).collect();
-        let input = json!({"items": items, "language": "de", "one": 1.0, "minus": -1, "none": null,
+        let by_key: Value = (0..len).map(|n| (format!("k{n}"), n)).collect();
+        let input = json!({"items": items, "by_key": by_key, "language": "de", "one": 1.0, "minus": -1, "none": null,
             "names": {"de": "Deutsch\n", "1": "one", "$shape": 2}, "empty": [], "flag": true});
         let output = serde_json::to_string_pretty(&input).unwrap();
         new.apply(Command::PutDefinition(Arc::clone(&definition)));
@@ -159,6 +160,10 @@ fn narrowed_variables_yield_the_same_as_whole_ones() {
         "[input.minus]",
         "[input.flag]",
         "[input.absent]",
+        "[index - 2]",
+        "[(index + 4) % 3].n",
+        "[index / 2]",
+        "[item.key + '']",
     ];
     let uses = [
         "@",
@@ -169,6 +174,10 @@ fn narrowed_variables_yield_the_same_as_whole_ones() {
         "[0, 2].map(index, [@, size(@)])",
         "[[5, 6]].map(input, size(@))",
         "@ == 1 || true",
+        "['de' in @, item.key + 'x' in @]",
+        "index in @",
+        "[@[?index].hasValue(), @[?index - 2].hasValue(), @[?index + 9].hasValue()]",
+        "{{ 'de' in @ }} {{ index in @ }}",
         "{{ @ }}",
         "{{ @ | length }} {{ input.items[2].n }}",
         "{{ @ | default('d') | tojson }}",
@@ -187,6 +196,24 @@ fn narrowed_variables_yield_the_same_as_whole_ones() {
 }
 
 #[test]
+fn names_that_a_text_binds_yield_the_same_keys() {
+    let session = Session::new(3);
+    for text in [
+        "[0].map(i, [2].map(i, input.items[i].n) + [input.items[i].n])",
+        "input.items.map(row, steps.first.output[row.n].n)",
+        "input.names.map(name, steps.list.output.names[name]).size()",
+        "[size(input.items[index + 1]), input.items[2].n]",
+        "{% set i = 0 %}{% if index %}{% set i = i + 2 %}{% endif %}{{ input.items[i].n }}",
+        "{% set i = 0 %}{% with i = 2 %}{{ input.items[i].n }}{% endwith %}{{ input.items[i].n }}",
+        "{% set i = 0 %}{% for i, j in [[2, 1]] %}{{ input.items[i].n }}{% endfor %}",
+        "{% set k = 'x' %}{% set k %}de{% endset %}{{ input.names[k] | default('none') }}",
+        "{% for i in [0] recursive %}{{ input.items[i].n }}{{ loop([2]) if i == 0 else '' }}{% endfor %}",
+    ] {
+        assert!(session.compare(text).is_some(), "{text} fails");
+    }
+}
+
+#[test]
 fn an_item_is_not_given_what_its_texts_leave_alone() {
     let session = Session::new(1_000);
     for text in [
@@ -196,6 +223,15 @@ fn an_item_is_not_given_what_its_texts_leave_alone() {
         "input.names[item.key] + steps.list.output.language",
         "has(input.absent) ? input.absent : steps.list.output.items.size()",
         "steps.first.output[index].n + size(steps.first.output)",
+        "input.items[size(input.items) - 1 - index].n + input.items[int(index / 2)].n",
+        "input.items[index > 0 ? (index + 1) % size(input.items) : 0]",
+        "input.by_key['k' + string(item.n * 7)]",
+        "'k' + string(index) in input.by_key && input.by_key[?item.key].orValue(0) == 0",
+        "[index - 1, index + 1].map(i, input.items[i].n)",
+        "item.tags.exists(tag, tag in input.by_key)",
+        "{{ input.items[index + 1].n }} {{ input.items[-1].n }} {{ input.items[index // 2].n }}",
+        "{% set key = 'K' ~ index %}{{ input.by_key[key | lower] }} {{ key in input.by_key }}",
+        "{% for tag in item.tags %}{{ input.by_key[tag] | default(0) }}{% endfor %}",
         "{{ input.language }}: {{ item.n }}",
         "{{ index }} of {{ input.items | length }}: {{ steps.first.output[index].tags | join }}",
     ] {
