@@ -197,14 +197,18 @@ fn main() -> ExitCode {
     if matches!(cli.command, Command::Dev(_) | Command::Node(_) | Command::Up(_) | Command::Backup(_)) {
         // Files of nodes and backups are readable by their owner only.
         rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));
-        // Nodes open many connections and table files: raise the open file limit to the hard limit.
+    }
+    let is_server =
+        matches!(cli.command, Command::Dev(_) | Command::Node(_) | Command::Up(_) | Command::Router(_));
+    if is_server || matches!(cli.command, Command::Backup(_)) {
+        // These open many connections or table files: raise the open file limit to the hard limit.
         let files = rustix::process::getrlimit(rustix::process::Resource::Nofile);
         let raised = rustix::process::Rlimit { current: files.maximum, ..files };
         if let Err(error) = rustix::process::setrlimit(rustix::process::Resource::Nofile, raised) {
             output::warn(&format!("cannot raise the open file limit from {:?}: {error}", files.current));
         }
     }
-    if matches!(cli.command, Command::Dev(_) | Command::Node(_) | Command::Up(_) | Command::Router(_)) {
+    if is_server {
         // A core dump would put tokens and keys on the disk. The hard limit stays, so that `prlimit` can allow one.
         let core = rustix::process::getrlimit(rustix::process::Resource::Core);
         let none = rustix::process::Rlimit { current: Some(0), ..core };
@@ -213,7 +217,10 @@ fn main() -> ExitCode {
         }
     }
     let runtime = match cli.command {
-        Command::Dev(_) | Command::Node(_) => server::runtime().build(),
+        // A node parses again what an evaluator has survived.
+        Command::Dev(_) | Command::Node(_) => {
+            server::runtime().thread_stack_size(2 * evaluator::STACK_BYTES).build()
+        }
         _ => tokio::runtime::Runtime::new(),
     };
     let runtime = match runtime {

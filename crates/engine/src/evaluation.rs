@@ -4,7 +4,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use evaluator::{Error, EvalRequest, EvalResponse, Evaluator};
+use evaluator::{Caller, Error, EvalRequest, EvalResponse, Evaluator};
 use ids::{SessionId, StepId};
 use machine::{Failure, FailureClass};
 use serde_json::Value;
@@ -16,6 +16,7 @@ use workflow::{
 use crate::{
     guard::{Guard, Inherited},
     plain_schema,
+    rota::Owned,
 };
 
 /// Maximum size of variables, in bytes, for evaluation in this process. Parsed JSON takes much more memory.
@@ -24,11 +25,12 @@ const PLAIN_BYTES_MAX: usize = 512 * 1024;
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 /// Evaluates the templates and expressions of one step.
-#[derive(Debug, Clone, Copy)]
+#[derive(Clone, Copy)]
 pub(crate) struct Evaluation<'a> {
     pub(crate) evaluator: &'a Arc<Evaluator>,
     pub(crate) guard: &'a Guard,
     pub(crate) inherited: &'a Inherited,
+    pub(crate) owner: &'a dyn Owned,
     pub(crate) session: SessionId,
     pub(crate) step: StepId,
 }
@@ -130,12 +132,16 @@ impl Evaluation<'_> {
     async fn evaluate(&self, request: &EvalRequest, payload: &[u8]) -> Result<EvalResponse, Error> {
         let (session, step) = (self.session, self.step);
         let is_inherited = self.inherited.lock().contains(&(session, step));
+        let tenant = self.owner.tenant();
+        let caller = Caller { tenant: &tenant, session: Some(session.unique()) };
         loop {
-            let turn = self.guard.turn(is_inherited).await;
-            let hold = || (crate::faults::poison(payload), self.guard.hold(session, step));
-            match self.evaluator.evaluate(request, payload, hold).await {
+            // Only once it has a process, or an inherited step would hold up all tenants until the queue is empty.
+            let hold = async {
+                let turn = self.guard.turn(is_inherited).await;
+                (crate::faults::poison(payload), self.guard.hold(session, step), turn)
+            };
+            match self.evaluator.evaluate_holding(caller, request, payload, hold).await {
                 Err(error @ (Error::Unavailable(_) | Error::Overloaded)) => {
-                    drop(turn);
                     tracing::warn!(%session, %step, %error, "evaluator not available; retrying");
                     tokio::time::sleep(RETRY_PAUSE).await;
                 }

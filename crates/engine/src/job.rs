@@ -162,6 +162,7 @@ impl Job {
             evaluator: &self.context.services.evaluator,
             guard: &self.context.services.guard,
             inherited: &self.context.inherited,
+            owner: self,
             session,
             step,
         }

@@ -13,12 +13,12 @@ use workflow::evaluate;
 
 use crate::{
     Limits,
-    frame::{self, EvalRequest, EvalResponse, Ready, Reply},
+    frame::{self, EvalRequest, EvalResponse, Ready, Receipt},
 };
 
-/// Stack size of an evaluation. It is smaller than that of a node's threads, so that whatever fits here fits
-/// there.
-const STACK_BYTES: u64 = 1 << 20;
+/// Stack size of an evaluation: a multiple of what the deepest expressions and templates take. It is smaller than that
+/// of a node's threads, so that whatever fits here fits there.
+pub const STACK_BYTES: usize = 8 << 20;
 
 /// First command-line argument of a child.
 pub(crate) const ARGUMENT: &str = "evaluate";
@@ -58,22 +58,28 @@ fn run(limits: Limits) -> io::Result<()> {
     let ready = Ready { problem: confined.as_ref().err().map(ToString::to_string) };
     frame::write(&mut output, &ready)?;
     let (before, mut usage) = confined?;
+    let mut reported = Duration::ZERO;
     loop {
         usage.set_limits()?;
         let Some(request) = frame::read(&mut input)? else { break };
         let payload =
             frame::read(&mut input)?.ok_or_else(|| io::Error::other("request without a payload"))?;
-        let response = respond(&serde_json::from_slice(&request)?, &payload);
+        let response = match frame::decode(&request) {
+            Ok(request) => respond(&request, &payload),
+            Err(error) => EvalResponse::Invalid(format!("cannot read the request: {error}")),
+        };
         drop(payload);
         let is_last = usage.address_space()? > before + limits.memory / 2;
-        let reply = frame::encode(&Reply { response, is_last })?;
-        if reply.len() > frame::FRAME_BYTES_MAX {
+        let mut response = frame::encode(&response)?;
+        if response.len() > frame::FRAME_BYTES_MAX {
             let reason = format!("the result is larger than {} bytes", frame::FRAME_BYTES_MAX);
-            frame::write(&mut output, &Reply { response: EvalResponse::Invalid(reason), is_last })?;
-        } else {
-            output.write_all(&reply)?;
-            output.flush()?;
+            response = frame::encode(&EvalResponse::Invalid(reason))?;
         }
+        let cpu = cpu_time().saturating_sub(reported);
+        reported += cpu;
+        output.write_all(&frame::encode(&Receipt { cpu, is_last })?)?;
+        output.write_all(&response)?;
+        output.flush()?;
         if is_last {
             break;
         }
@@ -91,9 +97,9 @@ fn respond(request: &EvalRequest, payload: &[u8]) -> EvalResponse {
             Err(error) => EvalResponse::Invalid(error.to_string()),
         };
     }
-    let variables: Value = match serde_json::from_slice(payload) {
+    let variables: Value = match frame::decode(payload) {
         Ok(variables) => variables,
-        Err(error) => return EvalResponse::Invalid(format!("variables are not valid JSON: {error}")),
+        Err(error) => return EvalResponse::Invalid(format!("cannot read the variables: {error}")),
     };
     evaluate_request(request, &variables).unwrap_or_else(EvalResponse::Failed)
 }
@@ -138,7 +144,8 @@ fn confine(address_space: u64) -> io::Result<()> {
     set_maximum(Resource::Fsize, 0)?;
     // Open files stay open: the pipes, and the file that reports memory usage.
     set_maximum(Resource::Nofile, 0)?;
-    set_maximum(Resource::Stack, STACK_BYTES)?;
+    let granted = getrlimit(Resource::Stack).maximum.unwrap_or(u64::MAX);
+    set_maximum(Resource::Stack, granted.min(STACK_BYTES as u64))?;
     set_maximum(Resource::As, address_space)?;
     if let Err(error) = filter_syscalls() {
         // Some containers do not allow seccomp filters. The resource limits apply without one.
@@ -195,8 +202,7 @@ impl Usage {
     ///
     /// The node kills a child that takes too long. The CPU limit set here ends a child whose node is gone.
     fn set_limits(&mut self) -> io::Result<()> {
-        let seconds = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime).tv_sec;
-        let cpu_seconds = u64::try_from(seconds).unwrap_or(0) + self.limits.cpu.as_secs() + 2;
+        let cpu_seconds = cpu_time().as_secs() + self.limits.cpu.as_secs() + 2;
         let memory = self.address_space()? + self.limits.memory;
         for (resource, limit) in [(Resource::Cpu, cpu_seconds), (Resource::As, memory)] {
             let hard = getrlimit(resource).maximum;
@@ -213,6 +219,11 @@ impl Usage {
         self.statm.read_to_string(&mut text)?;
         parse(&text)
     }
+}
+
+/// Processor time that this process has used.
+fn cpu_time() -> Duration {
+    Duration::try_from(rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime)).unwrap_or_default()
 }
 
 /// Size of the mapped memory in bytes.

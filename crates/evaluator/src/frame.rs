@@ -1,18 +1,26 @@
 //! The protocol between a node and its children.
 //!
 //! A child first reports whether it is ready. A request takes two frames, the request itself and its payload;
-//! a response takes one. A frame is its length in bytes (`u32`, little-endian), followed by that much JSON;
-//! the payload of [`EvalRequest::Compile`] is plain text. Both sides are the same program, so the protocol has
-//! no versions.
+//! so does a reply, a receipt and the response. A frame is its length in bytes (`u32`, little-endian), followed by
+//! that much JSON; the payload of [`EvalRequest::Compile`] is plain text. Both sides are the same program, so the
+//! protocol has no versions.
 
-use std::io::{self, Read, Write};
+use std::{
+    io::{self, Read, Write},
+    time::Duration,
+};
 
-use serde::{Deserialize, Serialize};
+use serde::{
+    Deserialize, Serialize,
+    de::{DeserializeOwned, Error as _},
+};
 use serde_json::Value;
-use workflow::evaluate;
+use workflow::{evaluate, json, payload};
 
 /// Maximum size of a frame in bytes. The largest hold the variables of a step, or the texts rendered from them.
 pub(crate) const FRAME_BYTES_MAX: usize = 320 << 20;
+/// Maximum depth of a frame: that of a value, and as much again for the variables, maps and forks around it.
+const FRAME_DEPTH_MAX: usize = 2 * json::DEPTH_MAX;
 
 /// What to evaluate. Unless stated otherwise, the payload is the variables as JSON.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -61,10 +69,11 @@ pub(crate) struct Ready {
     pub(crate) problem: Option<String>,
 }
 
-/// The reply to a request.
+/// What comes before a response.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Reply {
-    pub(crate) response: EvalResponse,
+pub(crate) struct Receipt {
+    /// The processor time that the child has used since its previous response.
+    pub(crate) cpu: Duration,
     /// Whether the child exits after this response, because too much of its memory remains in use.
     pub(crate) is_last: bool,
 }
@@ -75,6 +84,19 @@ pub(crate) fn encode<T: Serialize>(message: &T) -> io::Result<Vec<u8>> {
     let length = u32::try_from(frame.len() - 4).map_err(io::Error::other)?;
     frame[..4].copy_from_slice(&length.to_le_bytes());
     Ok(frame)
+}
+
+pub(crate) fn decode<T: DeserializeOwned>(frame: &[u8]) -> serde_json::Result<T> {
+    // Few frames are deeper than the parser's own limit, so only those are measured.
+    serde_json::from_slice(frame).or_else(|_| {
+        if payload::depth(frame) > FRAME_DEPTH_MAX {
+            return Err(serde_json::Error::custom(format!("more than {FRAME_DEPTH_MAX} levels of nesting")));
+        }
+        let mut parser = serde_json::Deserializer::from_slice(frame);
+        parser.disable_recursion_limit();
+        let message = T::deserialize(&mut parser)?;
+        parser.end().map(|()| message)
+    })
 }
 
 pub(crate) fn length(prefix: [u8; 4]) -> io::Result<usize> {

@@ -6,6 +6,7 @@
 //! exceeds its limits is killed: the evaluation fails, the next one gets a new child, and the node survives.
 //!
 //! - `pool.rs` is the node's side: a bounded number of children that handle one request at a time.
+//! - `turns.rs` shares them among tenants.
 //! - `child.rs` is the child's side: what the program does when it is started as a child.
 //! - `frame.rs` is the protocol between them.
 //! - **Invariant:** a node never runs a library on a tenant's text unless a child process has survived it. The only
@@ -15,10 +16,12 @@
 mod child;
 mod frame;
 mod pool;
+mod turns;
 
-pub use child::run_if_child;
+pub use child::{STACK_BYTES, run_if_child};
 pub use frame::{EvalRequest, EvalResponse};
 pub use pool::{Error, Evaluator, Options};
+pub use turns::Caller;
 
 use std::time::Duration;
 

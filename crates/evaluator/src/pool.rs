@@ -17,9 +17,8 @@ use parking_lot::Mutex;
 use procfs::process::Process;
 use serde::de::DeserializeOwned;
 use tokio::{
-    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    io::{AsyncReadExt as _, AsyncWriteExt as _, BufReader},
     process::{Child, ChildStdin, ChildStdout, Command},
-    sync::Semaphore,
     time::{Instant, sleep_until, timeout},
 };
 use workflow::evaluate;
@@ -27,7 +26,8 @@ use workflow::evaluate;
 use crate::{
     LARGE_BYTES, Limits,
     child::ARGUMENT,
-    frame::{self, EvalRequest, EvalResponse, Ready, Reply},
+    frame::{self, EvalRequest, EvalResponse, Ready, Receipt},
+    turns::{Caller, Cost, Turns, WAITING_MAX},
 };
 
 const THIS_PROGRAM: &str = "/proc/self/exe";
@@ -37,15 +37,16 @@ const CPU_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 const WALL_CLOCK_FACTOR: u32 = 20;
 /// Timeout for starting a child. It is generous, because the machine may be busy.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
-/// Maximum number of requests waiting for a child. Further ones are rejected.
-const WAITING_MAX: usize = 16_384;
+
+type Reply = (Receipt, EvalResponse);
 
 /// Options of an evaluator.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Options {
     /// The program to start as a child. It must call [`crate::run_if_child`] first.
     pub program: PathBuf,
-    /// Maximum number of concurrent evaluations, and of children. One more handles large payloads.
+    /// Maximum number of concurrent evaluations, and of children. One more is for a tenant that has none, and one
+    /// handles large payloads.
     pub children: usize,
     /// Resource limits of one evaluation.
     pub limits: Limits,
@@ -89,8 +90,8 @@ pub enum Error {
     /// No child could be started or reached. The request itself is not the cause, so it can be retried.
     #[error("no evaluation process available: {0}")]
     Unavailable(io::Error),
-    /// Too many evaluations are waiting.
-    #[error("too many evaluations are waiting (limit: {WAITING_MAX})")]
+    /// Too many of the tenant's evaluations are waiting.
+    #[error("too many of the tenant's evaluations are waiting (limit: {WAITING_MAX})")]
     Overloaded,
 }
 
@@ -98,11 +99,9 @@ pub enum Error {
 #[derive(Debug)]
 pub struct Evaluator {
     options: Options,
-    permits: Semaphore,
+    small: Turns,
     /// Large payloads take turns, which bounds their memory, and small ones never wait for them.
-    large: Semaphore,
-    /// Places in the queue for `permits` and `large`.
-    queue: Semaphore,
+    large: Turns,
     idle: Mutex<Vec<Running>>,
     exceeded: AtomicU64,
 }
@@ -112,9 +111,8 @@ impl Evaluator {
     #[must_use]
     pub fn new(options: Options) -> Self {
         Self {
-            permits: Semaphore::new(options.children),
-            large: Semaphore::new(1),
-            queue: Semaphore::new(WAITING_MAX),
+            small: Turns::new(options.children, 1),
+            large: Turns::new(1, 0),
             idle: Mutex::default(),
             exceeded: AtomicU64::new(0),
             options,
@@ -127,28 +125,40 @@ impl Evaluator {
         self.exceeded.load(Ordering::Relaxed)
     }
 
-    /// Sends a request to a free child and returns its response.
-    ///
-    /// `hold` is called once a child is free, and its result is dropped after the response arrives. Dropping
-    /// the future before then kills the child.
+    /// Waits for the caller's turn, sends a request to a child, and returns its response. Dropping the future kills
+    /// the child.
     ///
     /// # Errors
     ///
     /// The evaluation fails or exceeds its limits, or no child is available.
-    pub async fn evaluate<G>(
+    pub async fn evaluate(
         &self,
+        caller: Caller<'_>,
         request: &EvalRequest,
         payload: &[u8],
-        hold: impl FnOnce() -> G,
     ) -> Result<EvalResponse, Error> {
-        let Ok(place) = self.queue.try_acquire() else { return Err(Error::Overloaded) };
+        self.evaluate_holding(caller, request, payload, std::future::ready(())).await
+    }
+
+    /// Like [`Self::evaluate`], but awaits `hold` once it is the caller's turn, and keeps its result until the response
+    /// arrives.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Self::evaluate`].
+    pub async fn evaluate_holding<G>(
+        &self,
+        caller: Caller<'_>,
+        request: &EvalRequest,
+        payload: &[u8],
+        hold: impl Future<Output = G>,
+    ) -> Result<EvalResponse, Error> {
         let (is_large, limits) =
             (payload.len() >= LARGE_BYTES, self.options.limits.for_payload(payload.len()));
-        let permits = if is_large { &self.large } else { &self.permits };
-        let permit = permits.acquire().await;
-        drop(place);
-        let _permit = permit.map_err(|closed| Error::Unavailable(io::Error::other(closed)))?;
-        let _held = hold();
+        let turns = if is_large { &self.large } else { &self.small };
+        let mut turn = turns.take(caller).await.ok_or(Error::Overloaded)?;
+        let _held = hold.await;
+        turn.charge(Cost::Since(Instant::now()));
         if payload.len() > frame::FRAME_BYTES_MAX {
             return Err(Error::Invalid(format!(
                 "the variables are larger than {} bytes",
@@ -168,14 +178,16 @@ impl Evaluator {
             Some(child) => child,
             None => Running::start(&self.options.program, limits).await.map_err(Error::Unavailable)?,
         };
-        let Reply { response, is_last } = match Self::watch(&mut child, [&frames, rest], limits.cpu).await {
-            Ok(reply) => reply,
-            Err(reason) => {
-                self.exceeded.fetch_add(1, Ordering::Relaxed);
-                tracing::warn!(reason, "evaluation exceeded its limits; replacing its process");
-                return Err(Error::Exceeded { reason, limits });
-            }
-        };
+        let (Receipt { cpu, is_last }, response) =
+            match Self::watch(&mut child, [&frames, rest], limits.cpu).await {
+                Ok(reply) => reply,
+                Err(reason) => {
+                    self.exceeded.fetch_add(1, Ordering::Relaxed);
+                    tracing::warn!(reason, "evaluation exceeded its limits; replacing its process");
+                    return Err(Error::Exceeded { reason, limits });
+                }
+            };
+        turn.charge(Cost::Used(cpu));
         if !is_last && !is_large {
             self.idle.lock().push(child);
         }
@@ -222,9 +234,13 @@ impl Evaluator {
                 }
             }
         };
+        if !matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::BrokenPipe) {
+            // The child is still there, and waits for its next request.
+            return Err(format!("has a result that cannot be read: {error}"));
+        }
         match child.process.wait().await {
-            // The Rust runtime aborts the process when it runs out of memory or stack.
-            Ok(status) if status.signal() == Some(libc::SIGABRT) => {
+            // The Rust runtime aborts a process without memory, and the kernel ends one whose stack cannot grow.
+            Ok(status) if matches!(status.signal(), Some(libc::SIGABRT | libc::SIGSEGV)) => {
                 Err("ran out of memory or stack space".into())
             }
             Ok(status) => Err(format!("terminated its process ({status})")),
@@ -252,7 +268,7 @@ struct Running {
 #[derive(Debug)]
 struct Pipes {
     input: ChildStdin,
-    output: ChildStdout,
+    output: BufReader<ChildStdout>,
 }
 
 impl Running {
@@ -273,7 +289,7 @@ impl Running {
             return Err(io::Error::other("child process has no pipes"));
         };
         let pid = i32::try_from(pid).map_err(io::Error::other)?;
-        let mut pipes = Pipes { input, output };
+        let mut pipes = Pipes { input, output: BufReader::new(output) };
         let Ready { problem } = timeout(START_TIMEOUT, pipes.read()).await??;
         match problem {
             None => Ok(Self { process, pid, pipes }),
@@ -293,7 +309,7 @@ impl Pipes {
         for bytes in frames {
             self.input.write_all(bytes).await?;
         }
-        self.read().await
+        Ok((self.read().await?, self.read().await?))
     }
 
     async fn read<T: DeserializeOwned + Send + 'static>(&mut self) -> io::Result<T> {
@@ -302,9 +318,9 @@ impl Pipes {
         let mut message = vec![0; frame::length(prefix)?];
         self.output.read_exact(&mut message).await?;
         if message.len() < LARGE_BYTES {
-            return serde_json::from_slice(&message).map_err(io::Error::other);
+            return frame::decode(&message).map_err(io::Error::other);
         }
-        let parsed = tokio::task::spawn_blocking(move || serde_json::from_slice::<T>(&message));
+        let parsed = tokio::task::spawn_blocking(move || frame::decode::<T>(&message));
         parsed.await?.map_err(io::Error::other)
     }
 }

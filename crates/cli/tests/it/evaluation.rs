@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use evaluator::{Error, EvalRequest, EvalResponse, Evaluator, Limits, Options};
+use evaluator::{Caller, Error, EvalRequest, EvalResponse, Evaluator, Limits, Options};
 use futures_util::FutureExt as _;
 use procfs::process::Process;
 use reqwest::{Method, StatusCode};
@@ -28,7 +28,7 @@ fn numbers(count: usize) -> Value {
 async fn evaluator_process_beyond_its_limits_is_replaced() {
     let value = |expression: &str| EvalRequest::Value(expression.to_owned());
     let ask = async |evaluator: &Evaluator, question: &EvalRequest, variables: &Value| {
-        evaluator.evaluate(question, variables.to_string().as_bytes(), || ()).await
+        evaluator.evaluate(Caller::request("a"), question, variables.to_string().as_bytes()).await
     };
     let render = EvalRequest::Render(vec!["{{ input }}{{ input }}{{ input }}".into()]);
     let texts = json!({"input": vec!["x".repeat(1_000); 1_200]});
@@ -56,7 +56,7 @@ async fn evaluator_process_beyond_its_limits_is_replaced() {
 #[tokio::test]
 async fn canceled_evaluations_free_their_places_in_the_queue() {
     let (evaluator, request) = (evaluator(64, AMPLE_CPU_MS), EvalRequest::Value("1 + 1".into()));
-    let ask = || Box::pin(evaluator.evaluate(&request, b"{}", || ()));
+    let ask = || Box::pin(evaluator.evaluate(Caller::request("a"), &request, b"{}"));
     // One runs, and the others fill the queue.
     let mut pending: Vec<_> = (0..=16_384).map(|_| ask()).collect();
     let wait = async { pending.iter_mut().all(|evaluation| evaluation.now_or_never().is_none()) };
@@ -70,7 +70,7 @@ async fn canceled_evaluations_free_their_places_in_the_queue() {
 async fn evaluator_process_handles_every_kind_of_request() {
     let evaluator = evaluator(64, AMPLE_CPU_MS);
     let ask = async |question: EvalRequest, payload: &str| {
-        evaluator.evaluate(&question, payload.as_bytes(), || ()).await
+        evaluator.evaluate(Caller::request("a"), &question, payload.as_bytes()).await
     };
     let variables = r#"{"input": {"n": 3, "files": ["a", "b"]}}"#;
     let texts = vec!["{{ input.files | join('+') }}".into(), "n={{ input.n }}".into()];
@@ -92,6 +92,63 @@ async fn evaluator_process_handles_every_kind_of_request() {
     assert!(error.contains("`input.m` does not exist; `input` has"), "{error}");
 }
 
+#[tokio::test]
+async fn a_tenant_does_not_wait_for_the_evaluations_of_another() {
+    let (evaluator, request) = (evaluator(64, AMPLE_CPU_MS), EvalRequest::Value("1 + 1".into()));
+    let endless = std::future::pending::<()>;
+    let hog = || Box::pin(evaluator.evaluate_holding(Caller::request("a"), &request, b"{}", endless()));
+    let mut pending: Vec<_> = (0..10).map(|_| hog()).collect();
+    assert!(pending.iter_mut().all(|evaluation| evaluation.now_or_never().is_none()));
+    let other =
+        tokio::time::timeout(TIMEOUT, evaluator.evaluate(Caller::request("b"), &request, b"{}")).await;
+    assert_eq!(other.unwrap().unwrap(), EvalResponse::Value(json!(2)));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_deepest_expressions_and_templates_are_evaluated() {
+    let node = Fixture::start(&format!("[evaluation]\ncpu_ms = {AMPLE_CPU_MS}\n")).await;
+    let chain =
+        |first: &str, link: &str, last: &str, links: usize| format!("{first}{}{last}", link.repeat(links));
+    let links = workflow::evaluate::TEMPLATE_DEPTH_MAX - 10;
+    let texts = [
+        ("value", chain("index", "+1", "", 997), json!(997)),
+        ("value", chain(&"(".repeat(95), "1+", &chain("index", ")", "", 95), 900), json!(900)),
+        ("value", chain("has(input", ".a", ") || true", 990), json!(true)),
+        ("value", chain("size([index]", ".map(a,[[[[[[[[a]]]]]]]])", ")", 75), json!(1)),
+        ("template", chain("={{ index", " + 1", " }}", links), json!(format!("={links}"))),
+        ("template", chain("={{ index", " | int", " }}", links), json!("=0")),
+        ("template", chain("={{ ", "1 if index else ", "2 }}", links), json!("=2")),
+        ("template", chain("={% if index %}", "{% elif index %}", "{% endif %}", links), json!("=")),
+        (
+            "template",
+            chain("{% set a = 1 %}", "{% set a = [[[[[[[[[a]]]]]]]]] %}", "={{ a | tojson | first }}", 490),
+            json!("=["),
+        ),
+    ];
+    // So large that the node looks for the paths of each text.
+    let input = json!({"items": [0], "padding": "x".repeat(10_000)});
+    for (number, (kind, text, expected)) in texts.into_iter().enumerate() {
+        let mut step = json!({"id": "a"});
+        step[kind] = json!(if kind == "template" { text + "{{ input.padding[:0] }}" } else { text });
+        let steps = json!([{"id": "each", "map": {"items": "input.items", "steps": [step]}}]);
+        let id = node.start_inline(&json!({"name": "deep", "steps": steps}), &input).await;
+        let ended = node.until(&id, &["completed", "failed"]).await;
+        assert_eq!(ended["output"], json!([expected]), "text {number}: {}", ended["error"]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_result_is_as_deep_as_a_value_may_be() {
+    let evaluator = evaluator(64, AMPLE_CPU_MS);
+    let variables = json!({"input": (0..127).fold(json!(1), |inner, _| json!([inner]))}).to_string();
+    let ask = async |text: &str| {
+        evaluator.evaluate(Caller::request("a"), &EvalRequest::Value(text.into()), variables.as_bytes()).await
+    };
+    ask("[input][0]").await.unwrap();
+    let refused = ask("[input]").await.unwrap_err().to_string();
+    assert!(refused.ends_with("nested 128 levels deep; the limit is 127"), "{refused}");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn largest_workflow_compiles_in_a_used_evaluator_process() {
     let evaluator = evaluator(32, AMPLE_CPU_MS);
@@ -101,10 +158,11 @@ async fn largest_workflow_compiles_in_a_used_evaluator_process() {
     let source = format!("name: long\nsteps:\n{}", (0..10_000).map(step).collect::<String>());
     for _ in 0..5 {
         let request = EvalRequest::Compile("w.yaml".into());
-        let compiled = evaluator.evaluate(&request, source.as_bytes(), || ()).await;
+        let compiled = evaluator.evaluate(Caller::request("a"), &request, source.as_bytes()).await;
         assert_eq!(compiled.unwrap(), EvalResponse::Valid);
         let rest = EvalRequest::Value("input.map(x, x + x).size()".into());
-        let rest = evaluator.evaluate(&rest, numbers(20_000).to_string().as_bytes(), || ()).await;
+        let rest =
+            evaluator.evaluate(Caller::request("a"), &rest, numbers(20_000).to_string().as_bytes()).await;
         assert_eq!(rest.unwrap(), EvalResponse::Value(json!(20_000)));
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use evaluator::{EvalRequest, EvalResponse, Evaluator, Limits, Options};
+use evaluator::{Caller, EvalRequest, EvalResponse, Evaluator, Limits, Options};
 use providers::simulated::{self, Rule};
 use serde_json::{Value, json};
 use testkit::binary;
@@ -61,7 +61,7 @@ async fn the_limits_of_an_evaluation_grow_with_its_variables() {
     let evaluator = Evaluator::new(Options { program: binary().unwrap(), children: 1, limits });
     let variables = json!({"input": "x".repeat(12 << 20)}).to_string();
     let request = EvalRequest::ValueJson("size(input + input)".into());
-    let response = evaluator.evaluate(&request, variables.as_bytes(), || ()).await;
+    let response = evaluator.evaluate(Caller::request("a"), &request, variables.as_bytes()).await;
     assert_eq!(response.unwrap(), EvalResponse::Texts(vec![(24 << 20).to_string()]));
 }
 

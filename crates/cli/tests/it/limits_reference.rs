@@ -107,9 +107,12 @@ fn requests() -> Vec<Row> {
             count(api::sessions::TEXT_CHARS_MAX),
         ),
         row("requests for calls, exchanges or result files that a node reads at once; others wait", "8"),
-        row("requests of more than 1 MiB that a router holds", "1 GiB together"),
         row(
-            "memory to decode one JSON text; values of more than 256 KiB are not decoded",
+            "URL; head of a request",
+            "65,534 bytes; 408 KiB and 100 headers, or 16 KiB with the URL over HTTP/2",
+        ),
+        row(
+            "memory to decode one JSON text; values of more than 256 KiB are not decoded, except for a model",
             format!("{}, and at most 1 MiB plus 99 times its size", size(workflow::footprint::BYTES_MAX)),
         ),
         row(
@@ -117,8 +120,8 @@ fn requests() -> Vec<Row> {
             "48 MiB, and at most 1 MiB plus 32 times its size",
         ),
         row(
-            "memory for all requests that a node is decoding; the first 64 KiB of each do not count",
-            "512 MiB; 256 MiB for a request that is still arriving after 30 s",
+            "time after which a request that is still arriving needs half of the memory for requests to be free",
+            "30 s",
         ),
     ]
 }
@@ -165,7 +168,27 @@ fn workflows() -> Vec<Row> {
         row("profiles", "32, of which 8 inherit in a row"),
         row("a test, or a file to import", "4 MiB; 500 nodes of Configurable Agents"),
         row("a value in `orchestra test`", size(limits::VALUE_BYTES_MAX)),
-        row("expression", "2,000 characters"),
+        row("expression", "2,000 characters; brackets and conditions nested 96 deep"),
+        row(
+            "visits of nested macros: the longest list or object in their variables, to the power of their depth",
+            count(workflow::evaluate::VISITS_MAX),
+        ),
+        row(
+            "fuel of a template: a unit for each operation or 64 bytes",
+            format!(
+                "{}; with variables of more than 256 KiB, also 4 for each byte",
+                count(workflow::evaluate::TEMPLATE_FUEL)
+            ),
+        ),
+        row(
+            "operators, filters, members or `elif`s in a row in a template, with those of the variables that it sets",
+            format!(
+                "{}; a 32nd of that from a recursive loop on",
+                count(workflow::evaluate::TEMPLATE_DEPTH_MAX)
+            ),
+        ),
+        row("nesting in a template", "150 levels, of which a bracket takes two; fewer than 32 loops"),
+        row("evaluations of a tenant that wait on a node", "16,384"),
         row("rendered template", "4 MiB; with variables of more than 256 KiB, also twice their size"),
         row(
             "values that one step reads, such as the combined outputs of a map",
@@ -224,7 +247,7 @@ fn workers() -> Vec<Row> {
         ),
         row(
             "tasks of more than 1 MiB that a node has yet to send; others stay in their queues",
-            "128 MiB for each worker, 1 GiB together",
+            "128 MiB for each worker",
         ),
         row(
             "things that a task waits for at once",

@@ -18,6 +18,7 @@ pub struct Evaluation {
     /// CPU time per evaluation in milliseconds, 10 to 60,000. Default: 1,000.
     pub cpu_ms: u64,
     /// Concurrent evaluations, 1 to 64. Default: 0, which means one per core, up to 4, and fewer on a small node.
+    /// Tenants take turns, and one further process is for a tenant that has none.
     pub processes: usize,
 }
 

@@ -5,7 +5,7 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 use auth::RateLimits;
 use consensus::Node;
 use engine::{CallRecorder, Engines, FileLimit, Guard, Services};
-use evaluator::{EvalRequest, Evaluator};
+use evaluator::{Caller, EvalRequest, Evaluator};
 use gateway::Gateway;
 use ids::{RegionId, StartNumber};
 use memory::{Memory, SharedVectors};
@@ -254,7 +254,8 @@ pub(super) async fn services(
     workers.streams().redact_with(move |text| redactor.take_redacted(text));
     vendors::price_reported_calls(&workers, &router);
     let evaluator = Arc::new(Evaluator::new(config.evaluation.options()));
-    let result = evaluator.evaluate(&EvalRequest::Value("1 + 1".to_owned()), b"{}", || ()).await;
+    let result =
+        evaluator.evaluate(Caller::request(""), &EvalRequest::Value("1 + 1".to_owned()), b"{}").await;
     result.map_err(StartError::Evaluation)?;
     let quarantined =
         config.node.quarantined().map_err(|error| StartError::Config(config::Error::Invalid(error)))?;

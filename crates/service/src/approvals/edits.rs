@@ -5,7 +5,7 @@ use std::{cell::OnceCell, sync::Arc, time::Duration};
 use api::{ApiError, Result, error};
 use consensus::Group;
 use engine::values::{self, Values};
-use evaluator::EvalRequest;
+use evaluator::{Caller, EvalRequest};
 use ids::{Seq, SessionId, StepId};
 use machine::{Definition, EventData, Node, NodeKind, Read, SessionRow, Wait};
 use serde_json::Value;
@@ -56,7 +56,7 @@ impl Approvals {
             }
         };
         let (request, arguments) = (EvalRequest::Schema(schema), block_in_place(|| arguments.to_string()));
-        match self.evaluator.evaluate(&request, arguments.as_bytes(), || ()).await {
+        match self.evaluator.evaluate(Caller::request(tenant), &request, arguments.as_bytes()).await {
             Ok(_) => Ok(()),
             Err(evaluator::Error::Text(mismatch)) => Err(ApiError::invalid(format!(
                 "value: it does not fit the arguments of `{tool}`: {mismatch}"

@@ -76,7 +76,7 @@ impl Histories {
         check_pinned(&history, definition.hash)?;
         let durability = self.store.durability(self.workflows.declared(&definition).durability);
         if history.lock.is_none() {
-            history.lock = Box::pin(self.declared_lock(&definition, &history)).await?;
+            history.lock = Box::pin(self.declared_lock(tenant, &definition, &history)).await?;
         }
         history.lock = copies::inherited(history.lock);
         let last = block_in_place(|| history.events.iter().fold(Digest::default(), event_digest));
@@ -95,7 +95,12 @@ impl Histories {
     }
 
     /// The lock that the workflow declares for the input of a history, for those that release 0.4 has exported.
-    async fn declared_lock(&self, definition: &Definition, history: &History) -> Result<Option<Lock>> {
+    async fn declared_lock(
+        &self,
+        tenant: &str,
+        definition: &Definition,
+        history: &History,
+    ) -> Result<Option<Lock>> {
         let declared = self.workflows.declared(definition);
         let Some(lock) = declared.admission.lock.as_ref().filter(|_| !declared.admission.is_conversation)
         else {
@@ -103,7 +108,7 @@ impl Histories {
         };
         let input = history.events.first().and_then(|event| serde_json::from_slice(event.data.value()?).ok());
         let variables = json!({"input": input.unwrap_or(Value::Null)});
-        match self.starts.render_key("lock.key", &lock.key, &variables).await {
+        match self.starts.render_key(tenant, "lock.key", &lock.key, &variables).await {
             // The start has named another lock, or had a null in the key.
             Err(failure) if failure.code == error::INVALID_START => Ok(None),
             key => Ok(Some(Lock { key: key?, ..lock.clone() })),

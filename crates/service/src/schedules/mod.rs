@@ -100,7 +100,7 @@ impl Schedules {
         }
         // What would prevent a start is reported now, and not at the first slot.
         let (_, definition, mut start) = self.start_of(tenant, &schedule).await?;
-        self.starts.declared_begin(&definition, &mut start).await?;
+        self.starts.declared_begin(tenant, &definition, &mut start).await?;
         let declared = self.starts.workflows.declared(&definition);
         self.starts.capacity.check_files(&start.input)?;
         declared
@@ -216,7 +216,7 @@ impl Schedules {
         let values = [name.to_owned(), slot.to_string()];
         let labels: Vec<_> = LABELS.map(str::to_owned).into_iter().zip(values).collect();
         start.labels.extend(labels.iter().cloned());
-        let begin = self.starts.declared_begin(&definition, &mut start).await?.unwrap_or_default();
+        let begin = self.starts.declared_begin(tenant, &definition, &mut start).await?.unwrap_or_default();
         // The shard only sees whether a session of its own overlaps.
         let has_lock = !begin.lock_key().is_empty();
         let previous = find(group, tenant, name)?.session.filter(|_| !schedule.overlap);

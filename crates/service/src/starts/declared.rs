@@ -4,7 +4,7 @@
 
 use api::{ApiError, Result, error};
 use bytes::Bytes;
-use evaluator::{EvalRequest, EvalResponse};
+use evaluator::{Caller, EvalRequest, EvalResponse};
 use machine::{Definition, IfLocked, Lock, conversation_lock, limits};
 use offload::offload;
 use serde_json::{Value, json};
@@ -21,6 +21,7 @@ impl Starts {
     /// When a session may begin, by its start and its workflow. `None` if the workflow adds nothing.
     pub(crate) async fn declared_begin(
         &self,
+        tenant: &str,
         definition: &Definition,
         start: &mut Start,
     ) -> Result<Option<Begin>> {
@@ -28,7 +29,7 @@ impl Starts {
             return Ok(None);
         }
         // On the heap, as only few starts need the space.
-        Box::pin(self.merge_declared(definition, start)).await.map(Some)
+        Box::pin(self.merge_declared(tenant, definition, start)).await.map(Some)
     }
 
     /// The key of the lock that a start of a named workflow would take. `input` is JSON text.
@@ -40,10 +41,15 @@ impl Starts {
             let input = declared.inputs.complete_payload(Payload::read(input).ok()?).ok()?;
             Some(input.small_fields(&|name| template.contains(name)))
         })?;
-        self.render_field("lock.key", template, &json!({"input": input})).await.ok()
+        self.render_field(tenant, "lock.key", template, &json!({"input": input})).await.ok()
     }
 
-    async fn merge_declared(&self, definition: &Definition, start: &mut Start) -> Result<Begin> {
+    async fn merge_declared(
+        &self,
+        tenant: &str,
+        definition: &Definition,
+        start: &mut Start,
+    ) -> Result<Begin> {
         let declared = self.workflows.declared(definition);
         let (admission, mut begin) = (&declared.admission, start.begin.clone());
         if let Some(priority) = admission.priority.filter(|_| !begin.has_priority) {
@@ -69,23 +75,29 @@ impl Starts {
                 return Err(ApiError::new(error::INVALID_START, detail));
             }
             let key = if admission.is_conversation {
-                let name = self.render_field("conversation.name", &lock.key, &variables).await?;
+                let name = self.render_field(tenant, "conversation.name", &lock.key, &variables).await?;
                 check_name(&name).map_err(|detail| ApiError::new(error::INVALID_START, detail))?;
                 conversation_lock(&name)
             } else {
-                self.render_key("lock.key", &lock.key, &variables).await?
+                self.render_key(tenant, "lock.key", &lock.key, &variables).await?
             };
             begin.lock = Some(Lock { key, ..lock.clone() });
         }
         if let Some((key, weight)) = admission.fairness.as_ref().filter(|_| begin.fairness_key.is_empty()) {
-            begin.fairness_key = self.render_key("fairness.key", key, &variables).await?;
+            begin.fairness_key = self.render_key(tenant, "fairness.key", key, &variables).await?;
             begin.fairness_weight = *weight;
         }
         Ok(begin)
     }
 
-    pub(crate) async fn render_key(&self, field: &str, template: &str, variables: &Value) -> Result<String> {
-        let key = self.render_field(field, template, variables).await?;
+    pub(crate) async fn render_key(
+        &self,
+        tenant: &str,
+        field: &str,
+        template: &str,
+        variables: &Value,
+    ) -> Result<String> {
+        let key = self.render_field(tenant, field, template, variables).await?;
         if key.is_empty() || key.len() > limits::NAME_BYTES_MAX {
             let reason = format!("expected 1 to {} bytes; found {}", limits::NAME_BYTES_MAX, key.len());
             return Err(invalid_field(field, &reason));
@@ -93,13 +105,19 @@ impl Starts {
         Ok(key)
     }
 
-    async fn render_field(&self, field: &str, template: &str, variables: &Value) -> Result<String> {
+    async fn render_field(
+        &self,
+        tenant: &str,
+        field: &str,
+        template: &str,
+        variables: &Value,
+    ) -> Result<String> {
         let text = match workflow::plain::render(template, variables) {
             Some(text) => text,
             None => {
                 let request = EvalRequest::Render(vec![Template::name(field, template)]);
                 let payload = block_in_place(|| serde_json::to_vec(variables)).unwrap_or_default();
-                match self.workflows.evaluator.evaluate(&request, &payload, || ()).await {
+                match self.workflows.evaluator.evaluate(Caller::request(tenant), &request, &payload).await {
                     Ok(EvalResponse::Texts(mut texts)) => texts.pop().unwrap_or_default(),
                     Ok(_) => {
                         return Err(ApiError::new(error::INTERNAL, "unexpected response from the evaluator"));

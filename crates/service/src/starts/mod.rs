@@ -154,7 +154,7 @@ impl Starts {
         // A built-in workflow has no misspelt roles, and its user may well leave some of them to `default`.
         let warnings =
             self.workflows.roles.check(&definition).filter(|_| !workflow::is_builtin(&definition.source));
-        let declared = self.declared_begin(&definition, start).await?;
+        let declared = self.declared_begin(tenant, &definition, start).await?;
         let choice = self.choose_shard(tenant, (start, home), declared.as_ref())?;
         check_budget(start.limits, &definition)?;
         if start.is_outside_home_region {

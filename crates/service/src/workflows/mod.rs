@@ -15,7 +15,7 @@ use api::{
 };
 use consensus::Group;
 use engine::Services;
-use evaluator::{EvalRequest, Evaluator};
+use evaluator::{Caller, EvalRequest, Evaluator};
 use ids::ShardId;
 use machine::{Command, Definition, Key, Read as _, Revision, Row, WorkflowRow};
 use tokio::task::block_in_place;
@@ -78,7 +78,7 @@ impl Workflows {
     ) -> Result<(Release, Arc<Definition>)> {
         match workflow {
             WorkflowRef::Source(source) => {
-                let definition = Box::pin(self.compile("workflow", source)).await?;
+                let definition = Box::pin(self.compile(tenant, "workflow", source)).await?;
                 Ok((Release { name: definition.name.clone(), version: 0 }, definition))
             }
             WorkflowRef::Name(name) => {
@@ -104,7 +104,7 @@ impl Workflows {
         source: &str,
         revision: Option<Revision>,
     ) -> Result<AppliedWorkflow> {
-        let definition = self.compile("workflow", source).await?;
+        let definition = self.compile(tenant, "workflow", source).await?;
         self.check_policy(tenant, &definition)?;
         let (name, hash) = (definition.name.clone(), definition.hash);
         let group = self.shards.group(ShardId(0))?;
@@ -173,13 +173,13 @@ impl Workflows {
 
     /// Compiles a client's source: first in a separate process, under limits. What compiles there is compiled
     /// again here, by the same program and with the same result.
-    async fn compile(&self, file: &str, source: &str) -> Result<Arc<Definition>> {
+    async fn compile(&self, tenant: &str, file: &str, source: &str) -> Result<Arc<Definition>> {
         if let Some(definition) = self.specs.compiled(source) {
             return Ok(definition);
         }
         let invalid = |error: &evaluator::Error| ApiError::new(error::INVALID_WORKFLOW, error.to_string());
         let request = EvalRequest::Compile(file.to_owned());
-        let answer = self.evaluator.evaluate(&request, source.as_bytes(), || ()).await;
+        let answer = self.evaluator.evaluate(Caller::request(tenant), &request, source.as_bytes()).await;
         answer.map_err(|error| match &error {
             evaluator::Error::Unavailable(_) => ApiError::new(error::UNAVAILABLE, error.to_string()),
             evaluator::Error::Overloaded => ApiError {
