@@ -7,9 +7,12 @@ use std::{
     process::Command,
 };
 
+use anyhow::{Context as _, ensure};
+use rustix::fs::{FallocateFlags, fallocate, statvfs};
+
 use crate::not_run;
 
-/// A mounted tmpfs. Dropping it unmounts it.
+/// A mounted file system. Dropping it unmounts it.
 #[derive(Debug)]
 pub struct SmallDisk(PathBuf);
 
@@ -28,6 +31,45 @@ impl SmallDisk {
         }
         not_run("to mount a tmpfs as root");
         None
+    }
+
+    /// Mounts an ext4 at a new directory, from a sparse file beside it. Unlike those of a tmpfs, its files do not count
+    /// towards the memory of the process that writes them.
+    ///
+    /// # Errors
+    ///
+    /// This process is not root, or the machine has no loop devices.
+    pub fn mount_image(at: &Path, mib: u32) -> anyhow::Result<Self> {
+        let run = |command: &mut Command| {
+            let output = command.output().with_context(|| format!("run {command:?}"))?;
+            ensure!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
+            Ok(())
+        };
+        let image = at.with_extension("ext4");
+        fs::create_dir_all(at)?;
+        fs::File::create(&image)?.set_len(u64::from(mib) << 20)?;
+        // No blocks are reserved for root, who could otherwise write to a disk that has no space available.
+        run(Command::new("mkfs.ext4").args(["-q", "-m", "0", "-E", "lazy_journal_init=1"]).arg(&image))?;
+        run(Command::new("mount").args(["-o", "loop,noinit_itable"]).arg(&image).arg(at))
+            .context("cannot mount a disk: run as root on a machine with loop devices")?;
+        let disk = Self(at.to_owned());
+        fs::remove_dir(at.join("lost+found"))?;
+        Ok(disk)
+    }
+
+    /// Takes away the space that is available beyond this many bytes, until [`SmallDisk::free`].
+    ///
+    /// # Errors
+    ///
+    /// The file cannot be enlarged.
+    pub fn leave_at_most(&self, bytes: u64) -> io::Result<()> {
+        let (space, file) =
+            (statvfs(&self.0)?, fs::File::options().create(true).append(true).open(self.ballast())?);
+        let excess = (space.f_bavail * space.f_frsize).saturating_sub(bytes);
+        if excess > 0 {
+            fallocate(&file, FallocateFlags::empty(), file.metadata()?.len(), excess)?;
+        }
+        Ok(())
     }
 
     fn ballast(&self) -> PathBuf {
