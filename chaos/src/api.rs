@@ -1,9 +1,11 @@
-//! HTTP calls of the scenarios: one call per operation, without hidden retries.
+//! HTTP calls of the scenarios: one call per operation, without hidden retries, except
+//! that a start waits while a busy node refuses it.
 
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use serde_json::{Value, json};
+use testkit::SendAdmitted as _;
 
 /// Timeout of a call. The result of a timed-out call is unknown.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -71,7 +73,7 @@ impl Api {
     /// The node rejects the request, or the result is unknown: retry with the same key.
     pub async fn start(&self, workflow: &str, key: &str, input: &Value) -> anyhow::Result<String> {
         let request = self.http.post(format!("{}/v1/sessions", self.url)).header("idempotency-key", key);
-        let response = request.json(&json!({"workflow": workflow, "input": input})).send().await?;
+        let response = request.json(&json!({"workflow": workflow, "input": input})).send_admitted().await?;
         if !response.status().is_success() {
             bail!("start: {} {}", response.status(), response.text().await?);
         }

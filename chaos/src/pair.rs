@@ -6,7 +6,7 @@ use clap::ValueEnum as _;
 use ids::{RegionId, SessionId, ShardId, Timestamp};
 use serde_json::json;
 use tempfile::TempDir;
-use testkit::{NodeProcess, NodeSpec, client, wait_until};
+use testkit::{NodeProcess, NodeSpec, SendAdmitted as _, client, wait_until};
 
 use crate::{
     certificates::{Certificates, QUIC_PORT},
@@ -167,7 +167,8 @@ impl Pair {
             (0..STEPS).map(|number| json!({"id": format!("s{number}"), "value": "size(input)"})).collect();
         let workflow = json!({"name": "link", "steps": steps});
         let body = json!({"workflow": workflow, "input": input, "id": id.to_string()});
-        let response = self.http.post(format!("{}/v1/sessions", self.urls[0])).json(&body).send().await?;
+        let response =
+            self.http.post(format!("{}/v1/sessions", self.urls[0])).json(&body).send_admitted().await?;
         anyhow::ensure!(response.status().is_success(), "{}", response.text().await?);
         Ok(())
     }

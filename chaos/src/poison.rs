@@ -9,7 +9,7 @@ use std::{path::Path, time::Duration};
 use anyhow::Context as _;
 use futures_util::future::join_all;
 use serde_json::{Value, json};
-use testkit::{Cluster, HostSpec, Hosts, Loopback};
+use testkit::{Cluster, HostSpec, Hosts, Loopback, SendAdmitted as _};
 use tokio::time::Instant;
 
 use crate::{
@@ -60,7 +60,8 @@ pub async fn run(nodes: usize) -> anyhow::Result<Verdict> {
     for number in 0..=OTHERS {
         let text = if number == 0 { POISON.to_owned() } else { format!("other {number}") };
         let body = json!({"workflow": "poisoned", "input": {"text": text}});
-        let started: Value = http.post(format!("{url}/v1/sessions")).json(&body).send().await?.json().await?;
+        let started: Value =
+            http.post(format!("{url}/v1/sessions")).json(&body).send_admitted().await?.json().await?;
         ids.push(started["id"].as_str().context("the response has no id")?.to_owned());
     }
     let mut sessions: Vec<Option<Value>> = vec![None; ids.len()];

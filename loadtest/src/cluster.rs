@@ -15,7 +15,7 @@ use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use proto::api::{self, session_service_client::SessionServiceClient};
 use sdk::starter::Starter;
 use serde_json::{Value, json};
-use testkit::{Cluster, Hosts, Loopback};
+use testkit::{ADMISSION_TIMEOUT, Cluster, Hosts, Loopback, REFUSAL_PAUSE, SendAdmitted as _};
 use tokio::{sync::oneshot, task::JoinSet, time::Instant};
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint};
 
@@ -55,6 +55,20 @@ pub(crate) async fn echo(task: sdk::worker::Task) -> Result<Value, sdk::worker::
         }
     }
     Ok(task.input)
+}
+
+/// Repeats a start over gRPC while a busy node refuses it.
+pub(crate) async fn admitted<T, F: Future<Output = tonic::Result<T>>>(
+    start: impl Fn() -> F,
+) -> tonic::Result<T> {
+    let until = Instant::now() + ADMISSION_TIMEOUT;
+    loop {
+        match start().await {
+            Err(status) if status.code() == tonic::Code::ResourceExhausted && Instant::now() < until => {}
+            answer => return answer,
+        }
+        tokio::time::sleep(REFUSAL_PAUSE).await;
+    }
 }
 
 /// What a client asks of the cluster.
@@ -171,8 +185,11 @@ impl BenchCluster {
         client: usize,
         request: api::StartSessionRequest,
     ) -> anyhow::Result<api::StartSessionResponse> {
-        let mut client = self.client(client);
-        Ok(tokio::time::timeout(CALL_TIMEOUT, client.start_session(request)).await??.into_inner())
+        let start = || {
+            let (mut client, request) = (self.client(client), request.clone());
+            async move { client.start_session(request).await }
+        };
+        Ok(tokio::time::timeout(CALL_TIMEOUT, admitted(start)).await??.into_inner())
     }
 
     /// Makes one call.
@@ -191,7 +208,7 @@ impl BenchCluster {
         };
         let response = if let Call::CompleteWithSdk(_) = call {
             let starter = &self.starters[client % self.starters.len()];
-            tokio::time::timeout(CALL_TIMEOUT, starter.start(request)).await??
+            tokio::time::timeout(CALL_TIMEOUT, admitted(|| starter.start(request.clone()))).await??
         } else {
             self.start_session(client, request).await?
         };
@@ -490,7 +507,7 @@ async fn commit(http: &reqwest::Client, url: &str, shard: u16) -> anyhow::Result
     let unique: u128 = rand::random();
     let id = ids::SessionId::new(ids::RegionId(0), ids::ShardId(shard), unique);
     let body = json!({"workflow": "one", "id": id.to_string()});
-    let response = http.post(format!("{url}/v1/sessions")).json(&body).send().await?;
+    let response = http.post(format!("{url}/v1/sessions")).json(&body).send_admitted().await?;
     let status = response.status();
     let problem: Value = response.json().await.unwrap_or_default();
     if !status.is_success() {

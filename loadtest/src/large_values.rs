@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use procfs::process::Process;
 use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
-use testkit::Loopback;
+use testkit::{Loopback, SendAdmitted as _};
 use tokio::time::Instant;
 
 use crate::{
@@ -46,7 +46,8 @@ fn start_request(workflow: &str) -> Bytes {
 
 /// Sends a start, and returns the response without reading it.
 async fn send(http: &reqwest::Client, url: &str, request: Bytes) -> anyhow::Result<reqwest::Response> {
-    let response = http.post(url).header("content-type", "application/json").body(request).send().await?;
+    let response =
+        http.post(url).header("content-type", "application/json").body(request).send_admitted().await?;
     let status = response.status();
     ensure!(status.is_success(), "a large start got {status}: {}", response.text().await?);
     Ok(response)

@@ -11,7 +11,7 @@ use std::{
 use anyhow::ensure;
 use reqwest::StatusCode;
 use serde_json::{Value, json};
-use testkit::{NodeProcess, free_address};
+use testkit::{NodeProcess, SendAdmitted as _, free_address};
 
 use crate::{cluster::CONFIG, drive};
 
@@ -44,7 +44,7 @@ impl Tenant {
         let call = move |_: usize| {
             let request = tenant.post("/v1/sessions?wait_ms=10000").json(&json!({"workflow": "three"}));
             async move {
-                let session: Value = request.send().await?.error_for_status()?.json().await?;
+                let session: Value = request.send_admitted().await?.error_for_status()?.json().await?;
                 ensure!(session["status"] == "completed", "a session did not complete: {session}");
                 anyhow::Ok(())
             }

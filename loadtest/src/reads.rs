@@ -21,7 +21,7 @@ use serde_json::Value;
 use testkit::wait_until;
 use tokio::{task::JoinSet, time::Instant};
 
-use crate::cluster::{BenchCluster, INPUT};
+use crate::cluster::{BenchCluster, INPUT, admitted};
 
 const HELD: &str = "name: held\nsteps: [{id: a, task: {queue: held, input: input}}]\n";
 /// Sessions, and how many of their tasks a worker has leased. The others wait for a worker.
@@ -47,7 +47,7 @@ impl Busy {
             ..Default::default()
         };
         let starter = Starter::new(node.channels[0].clone());
-        let starts = stream::iter(0..sessions).map(|_| starter.start(request.clone()));
+        let starts = stream::iter(0..sessions).map(|_| admitted(|| starter.start(request.clone())));
         let ids: Vec<String> =
             starts.buffer_unordered(256).map_ok(|session| session.id).try_collect().await?;
 

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, fmt, path::Path, sync::Arc, time::Duration};
 
 use anyhow::{Context as _, bail};
 use serde_json::{Value, json};
-use testkit::Cluster;
+use testkit::{Cluster, SendAdmitted as _};
 use tokio::{task::JoinSet, time::Instant};
 
 use crate::{
@@ -370,7 +370,8 @@ async fn fill(http: &reqwest::Client, urls: &Arc<[String]>, sessions: usize) -> 
 
 async fn start(http: &reqwest::Client, url: &str, input: &Value) -> anyhow::Result<()> {
     let body = json!({"workflow": "one", "input": input});
-    let response = http.post(format!("{url}/v1/sessions")).timeout(START_TIMEOUT).json(&body).send().await?;
+    let response =
+        http.post(format!("{url}/v1/sessions")).timeout(START_TIMEOUT).json(&body).send_admitted().await?;
     let status = response.status();
     if !status.is_success() {
         bail!("cannot start a session: {status}: {}", response.text().await.unwrap_or_default());

@@ -9,7 +9,7 @@ use anyhow::{Context as _, ensure};
 use proto::api::{self, memory_service_client::MemoryServiceClient};
 use providers::simulated;
 use serde_json::{Value, json};
-use testkit::{Authority, HostSpec, Hosts, Loopback, free_address};
+use testkit::{Authority, HostSpec, Hosts, Loopback, SendAdmitted as _, free_address};
 
 use crate::{
     cluster::{self, BenchCluster, CONFIG},
@@ -100,7 +100,7 @@ async fn agents(loaded: &BenchCluster) -> anyhow::Result<()> {
         let (http, url) = (http.clone(), format!("{}/v1/sessions", urls[client % urls.len()]));
         async move {
             let body = json!({"workflow": "agent", "input": {"text": format!("report {client}-{number}")}});
-            let started = http.post(format!("{url}?wait_ms=20000")).json(&body).send().await?;
+            let started = http.post(format!("{url}?wait_ms=20000")).json(&body).send_admitted().await?;
             let started: Value = started.error_for_status()?.json().await?;
             ensure!(started["status"] == "completed", "an agent did not complete: {started}");
             let id = started["id"].as_str().context("the session has no id")?;

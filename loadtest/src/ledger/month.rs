@@ -9,7 +9,7 @@ use providers::simulated;
 use reqwest::RequestBuilder;
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use testkit::{Daemon, WithLogs as _, binary, free_address, wait_until};
+use testkit::{Daemon, SendAdmitted as _, WithLogs as _, binary, free_address, wait_until};
 use tokio::time::Instant;
 
 use crate::cluster::CONFIG;
@@ -51,7 +51,7 @@ pub(super) struct Month {
 }
 
 async fn send(request: RequestBuilder) -> anyhow::Result<Value> {
-    let response = request.send().await?;
+    let response = request.send_admitted().await?;
     let (status, text) = (response.status(), response.text().await?);
     ensure!(status.is_success(), "{status}: {text}");
     Ok(serde_json::from_str(&text)?)

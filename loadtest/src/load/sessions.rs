@@ -7,6 +7,7 @@ use std::{
 
 use anyhow::{Context as _, bail};
 use serde_json::{Value, json};
+use testkit::SendAdmitted as _;
 use tokio::time::Instant;
 
 use super::scenario::{Scenario, Work};
@@ -86,7 +87,7 @@ impl Sessions {
 }
 
 async fn send(request: reqwest::RequestBuilder) -> anyhow::Result<Value> {
-    let response = request.send().await?;
+    let response = request.send_admitted().await?;
     let status = response.status();
     if !status.is_success() {
         bail!("{status}: {}", response.text().await.unwrap_or_default());

@@ -19,7 +19,7 @@ use super::{
     vendor::Vendor,
     work::{self, TURNS},
 };
-use crate::cluster::BenchCluster;
+use crate::cluster::{BenchCluster, admitted};
 
 /// The default retention, within which no run removes anything.
 pub(crate) const WEEK: Duration = Duration::from_hours(7 * 24);
@@ -83,7 +83,7 @@ pub(crate) async fn run_session(starter: &Starter, input: String) -> anyhow::Res
         wait_ms: SESSION_TIMEOUT.as_millis().try_into()?,
         ..Default::default()
     };
-    let session = starter.start(request).await?;
+    let session = admitted(|| starter.start(request.clone())).await?;
     ensure!(session.status == "completed", "{} is {}: {:?}", session.id, session.status, session.error);
     Ok(Ended { output: serde_json::from_str(&session.output_json)?, id: session.id })
 }
