@@ -76,6 +76,13 @@ case ${1:-} in
     build
     for next in $(seq "$seed" $((seed + ${SEEDS:-10} - 1))); do chaos scale --seed "$next"; done
     ;;
+  pressure) ## Overload, no files and a full disk, with 1 GiB of memory: SEEDS=10 PROGRAMS=a directory. Needs root.
+    [ -n "${PROGRAMS:-}" ] || build
+    for next in $(seq "$seed" $((seed + ${SEEDS:-10} - 1))); do
+      "${PROGRAMS:-$target/debug}/chaos" pressure --seed "$next" --nodes $((next % 4 < 2 ? 1 : 3)) || failed+=" $next"
+    done
+    [ -z "${failed:-}" ] || { echo "failed seeds:$failed" && exit 1; }
+    ;;
   sizes) ## Takes a PDF of 20 MiB and 500 turns through leader kills, a takeover, a backup, an export and their removal.
     build
     chaos sizes --seed "$seed"

@@ -5,6 +5,7 @@
 //! |---|---|
 //! | `cluster/` | faults of nodes and of whole regions under load, and the checks of the recorded history |
 //! | `cluster/figures/` | an oracle for service levels and cost, after each kind of fault |
+//! | `cluster/pressure/` | overload, a lack of files and a full disk, under a cap on memory |
 //! | `cluster/scale/` | a cluster that grows and shrinks, with faults during its moves |
 //! | `world/` | a world under `up`: its faults, its upgrade and its benchmark |
 //! | `sizes/` | one large session |

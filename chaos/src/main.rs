@@ -5,7 +5,7 @@ use std::{io::Write as _, path::PathBuf, process::ExitCode, time::Duration};
 use anyhow::Context as _;
 use chaos::{
     Shape, Transport, UNSUPPORTED, backlog,
-    cluster::{self, Fault, figures, scale},
+    cluster::{self, Fault, figures, pressure, scale},
     crash, drill, link, majority, moves,
     mutants::{self, MutantResult},
     packets_per_second, poison,
@@ -91,6 +91,8 @@ enum Command {
     Figures(figures::Options),
     /// Grows a cluster from 3 to 12 nodes and back under load, with kills during moves, a lost zone and a restore.
     Scale(scale::Options),
+    /// Overloads nodes with default settings and 1 GiB of memory, denies them files, and fills their disks. Needs root.
+    Pressure(pressure::Options),
     /// Takes a large PDF and many turns through leader kills, a takeover, a backup, an export and their removal.
     Sizes(sizes::Options),
     /// Runs a session with a long history, exports it, and compares its import event by event.
@@ -350,6 +352,7 @@ async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Targets(options) => Box::pin(world::targets::run(options)).await?,
         Command::Figures(options) => figures::run(options).await?,
         Command::Scale(options) => Box::pin(scale::run(options)).await?,
+        Command::Pressure(options) => Box::pin(pressure::run(options)).await?,
         Command::Sizes(options) => sizes::run(options).await?,
         Command::Events(options) => sizes::events::run(options).await?,
         Command::Vendor { seed } => vendor::run(seed).await?,

@@ -13,6 +13,7 @@ mod load;
 mod locks;
 mod memory;
 mod network;
+pub mod pressure;
 mod redis;
 mod regions;
 mod registers;
