@@ -61,6 +61,14 @@ case ${1:-} in
     if [ -n "${PROGRAMS:-}" ]; then programs=$PROGRAMS; else build_optimized; fi
     loadtest ledger
     ;;
+  overload) ## Measures completions beyond capacity, and memory: ONLY=memory PROGRAMS=a directory. Needs root.
+    if [ -n "${PROGRAMS:-}" ]; then programs=$PROGRAMS; else build_optimized; fi
+    loadtest overload --only "${ONLY:-}"
+    ;;
+  breadth) ## Times each feature through each interface at two sizes: ONLY=part-of-a-name, BINARY_UNDER_TEST=, QUICK=1.
+    [ -n "${BINARY_UNDER_TEST:-}" ] || build_optimized
+    loadtest/breadth/run.sh "${BINARY_UNDER_TEST:-$programs/orchestra}" --only "${ONLY:-}" ${QUICK:+--quick}
+    ;;
   sdks) ## Compares the Python and TypeScript SDKs with Restate's: BINARY_UNDER_TEST=a finished program, QUICK=1.
     [ -n "${BINARY_UNDER_TEST:-}" ] || make --no-print-directory release
     loadtest/sdks/run.sh "${BINARY_UNDER_TEST:-$target/dist/orchestra}" ${QUICK:+--quick}

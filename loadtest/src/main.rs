@@ -2,7 +2,7 @@
 //! and stops by itself.
 //!
 //! `load/` runs the files in `../scenarios/`. `peers/` runs the same agent on Orchestra and on Restate, and `../sdks/`
-//! compares their Python and TypeScript SDKs.
+//! compares their Python and TypeScript SDKs. `../breadth/` times every feature through every interface.
 
 mod answers;
 mod bench;
@@ -18,6 +18,7 @@ mod lists;
 mod load;
 mod local;
 mod neighbours;
+mod overload;
 mod peers;
 mod queues;
 mod ratio;
@@ -104,6 +105,9 @@ enum Command {
     /// With `--nodes 3,6,9,12`, measures how the work of the busiest node falls as nodes are added. That takes about
     /// four minutes, and exits with code 1 if a target is missed.
     Scale(scale::ScaleArgs),
+    /// Measures what a node completes at 3 and 10 times its capacity, and its memory under heavy loads with a cap of
+    /// 1 GiB, which needs root. Exit code 1 if a target is missed.
+    Overload(overload::OverloadArgs),
     /// Measures the ledger's share of a step's processor time, and the time of a month's reports over 1,000 workflows.
     /// Takes up to three minutes. Exit code 1 if a target is missed.
     Ledger {
@@ -151,6 +155,7 @@ async fn run(command: Command) -> anyhow::Result<bool> {
         }
         Command::Peers(args) => peers::run(args).await,
         Command::Scale(args) => Box::pin(scale::run(args)).await,
+        Command::Overload(args) => Box::pin(overload::run(args)).await,
         Command::Ledger { directory } => Box::pin(ledger::run(&directory)).await,
         Command::Train { directory } => train::run(&directory).await.map(|()| true),
         Command::Run(args) => load::run(args).await,
