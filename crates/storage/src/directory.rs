@@ -11,7 +11,7 @@ use ids::{NodeId, RegionId, ShardId};
 use proto::envelope::{self, Kind};
 use record::raft::NodeIdentity;
 
-use crate::Error;
+use crate::{Error, descriptors::check_spare_files};
 
 /// Layout version of a data directory.
 const LAYOUT: u32 = 1;
@@ -22,6 +22,8 @@ pub(crate) const LOCK_FILE: &str = "LOCK";
 const IDENTITY_FILE: &str = "identity";
 /// Counts how often the directory was opened.
 const STARTS_FILE: &str = "starts";
+/// Exists for a moment, to try out the disk.
+const PROBE_FILE: &str = "probe";
 /// Exists until the node is a member of all shards.
 const JOINING_FILE: &str = "joining";
 
@@ -118,6 +120,18 @@ impl Directory {
     pub fn quarantine(path: &Path, reason: &str) -> Result<(), Error> {
         write_synced(&path.join(QUARANTINED_FILE), reason.as_bytes())?;
         sync_directory(path)
+    }
+
+    /// Checks that the process has files to spare, and can write to the disk of a directory.
+    ///
+    /// # Errors
+    ///
+    /// It cannot.
+    pub fn check_writable(path: &Path) -> Result<(), Error> {
+        check_spare_files(path)?;
+        let probe = path.join(PROBE_FILE);
+        write_synced(&probe, b"probe")?;
+        fs::remove_file(&probe).map_err(Error::io(&probe))
     }
 
     /// Begins to fill a new directory with state, which [`Directory::adopt`] completes. Removes what an interrupted

@@ -101,6 +101,16 @@ impl Error {
         Self::Corrupt { place: place.into(), reason: reason.to_string() }
     }
 
+    /// Whether the machine has failed an operation, as opposed to the data being wrong. It may succeed later.
+    #[must_use]
+    pub fn is_io(&self) -> bool {
+        match self {
+            Self::Io { .. } => true,
+            Self::Database(error) => error.kind() == rocksdb::ErrorKind::IOError,
+            _ => false,
+        }
+    }
+
     /// Whether the disk is full. `RocksDB` reports this only in its error text.
     #[must_use]
     pub fn is_no_space(&self) -> bool {

@@ -19,6 +19,7 @@ mod buffer;
 mod cache;
 mod call_journal;
 mod checkpoint;
+mod descriptors;
 mod digest;
 mod directory;
 mod empty_ranges;

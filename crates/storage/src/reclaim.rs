@@ -1,7 +1,7 @@
 //! Compactions that deletions call for. `RocksDB` compacts by the size of what is written, and a deletion is small,
 //! whatever it frees and however many scans have to step over it.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use hashbrown::HashMap;
 use ids::{Digest, SessionId, StepId};
@@ -42,7 +42,9 @@ pub(crate) struct Garbage {
     by_prefix: Mutex<HashMap<[u8; 6], Deletions>>,
     /// Whether [`StateDb::reclaim`] has run.
     has_reclaimed: AtomicBool,
-    /// Held while it runs.
+    /// The sequence number of the last write before [`StateDb::reclaim_all`] compacted.
+    compacted: AtomicU64,
+    /// Held while either runs.
     reclaiming: Mutex<()>,
     is_closing: AtomicBool,
 }
@@ -111,15 +113,43 @@ impl StateDb {
                 self.garbage.add(keys::prefix(shard, self.incarnation(shard)), chunks);
             }
         }
-        for Compaction { range: [from, to], last_level } in
-            self.garbage.take_due(has_blobs, self.disk_bytes())
-        {
-            let mut options = CompactOptions::default();
-            options.set_exclusive_manual_compaction(false);
-            options.set_bottommost_level_compaction(last_level);
-            self.db.compact_range_opt(Some(from), Some(to), &options);
+        for Compaction { range, last_level } in self.garbage.take_due(has_blobs, self.disk_bytes()) {
+            self.compact(Some(range), last_level);
         }
-        if has_blobs { self.collect_blobs() } else { Ok(()) }
+        if has_blobs { self.collect_blobs(false) } else { Ok(()) }
+    }
+
+    /// Like [`StateDb::reclaim`], for a full disk: frees the space of all removed rows, however few. Call it every few
+    /// seconds, and [`StateDb::reclaim`] once there is room, because until then blobs keep moving.
+    ///
+    /// # Errors
+    ///
+    /// The flush fails, or the options cannot be stored.
+    pub fn reclaim_all(&self) -> Result<(), Error> {
+        let _reclaiming = self.garbage.reclaiming.lock();
+        if self.garbage.is_closing.load(Ordering::SeqCst) {
+            return Ok(());
+        }
+        let has_blobs = self.resume_blobs();
+        let collect = || if has_blobs { self.collect_blobs(true) } else { Ok(()) };
+        // Also before the compaction, which would otherwise move as many blobs as once had room.
+        collect()?;
+        self.flush()?;
+        let sequence = self.db.latest_sequence_number();
+        if self.garbage.compacted.swap(sequence, Ordering::SeqCst) == sequence {
+            return Ok(());
+        }
+        self.compact(None, BottommostLevelCompaction::Skip);
+        collect()
+    }
+
+    /// Compacts a range of keys, or all of them.
+    fn compact(&self, range: Option<[Vec<u8>; 2]>, last_level: BottommostLevelCompaction) {
+        let mut options = CompactOptions::default();
+        options.set_exclusive_manual_compaction(false);
+        options.set_bottommost_level_compaction(last_level);
+        let (from, to) = range.map(|[from, to]| (from, to)).unzip();
+        self.db.compact_range_opt(from, to, &options);
     }
 
     /// Ends [`StateDb::reclaim`] for good, and breaks off its compaction. Call it after the last flush: no other may

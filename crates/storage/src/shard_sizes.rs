@@ -17,6 +17,13 @@ pub struct ShardSize {
     pub snapshot_bytes: u64,
 }
 
+/// How well the tables were compressed when they had a certain size.
+#[derive(Clone, Copy)]
+pub(crate) struct Compression {
+    table_bytes: u64,
+    raw_and_compressed: (u64, u64),
+}
+
 fn scale(bytes: u64, numerator: u64, denominator: u64) -> u64 {
     let scaled = u128::from(bytes) * u128::from(numerator) / u128::from(denominator.max(1));
     u64::try_from(scaled).unwrap_or(u64::MAX)
@@ -48,7 +55,19 @@ impl StateDb {
     }
 
     /// The bytes of the keys and values in all tables, before and after compression.
+    ///
+    /// Measured again only once their size has changed by an eighth, because that reads every table that is not open.
     fn table_compression(&self) -> Option<(u64, u64)> {
+        let (table_bytes, mut known) = (self.table_bytes(), self.compression.lock());
+        if known.is_none_or(|known| known.table_bytes.abs_diff(table_bytes) > table_bytes / 8) {
+            *known = self
+                .measure_compression()
+                .map(|raw_and_compressed| Compression { table_bytes, raw_and_compressed });
+        }
+        known.map(|known| known.raw_and_compressed)
+    }
+
+    fn measure_compression(&self) -> Option<(u64, u64)> {
         let properties = self.db.property_value("rocksdb.aggregated-table-properties").ok()??;
         let number = |name: &str| -> Option<u64> {
             properties.split(';').find_map(|field| field.trim().strip_prefix(name)?.parse().ok())

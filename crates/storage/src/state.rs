@@ -19,18 +19,20 @@ use ids::{SessionId, ShardId};
 use keyring::Ring;
 use parking_lot::{Mutex, RwLock};
 use rocksdb::{
-    BlockBasedIndexType, BlockBasedOptions, Cache, DB, DBCompressionType, FlushOptions, IteratorMode,
-    Options, Snapshot, WriteBatch, WriteOptions,
+    BlockBasedIndexType, BlockBasedOptions, Cache, DB, DBCompressionType, ErrorKind, FlushOptions,
+    IteratorMode, Options, Snapshot, WriteBatch, WriteOptions,
 };
 
 use crate::{
     Batch, Error, Latest, View,
     blobs::{self, Blobs},
     buffer::Memory,
+    descriptors::{check_spare_files, open_tables_max},
     keys,
     reclaim::Garbage,
     retirement::Retirements,
     sealing::check_unlocked,
+    shard_sizes::Compression,
     snapshot::Leftover,
 };
 
@@ -66,6 +68,7 @@ pub struct StateDb {
     pub(crate) blobs: Blobs,
     pub(crate) garbage: Garbage,
     pub(crate) retirements: Retirements,
+    pub(crate) compression: Mutex<Option<Compression>>,
     /// A slot for every shard id, so that readers find theirs without a lock.
     memories: Box<[OnceLock<Box<RwLock<Memory>>>]>,
     options: StateOptions,
@@ -142,6 +145,7 @@ impl StateDb {
             blobs: Blobs::default(),
             garbage: Garbage::default(),
             retirements: Retirements::default(),
+            compression: Mutex::default(),
             memories: (0..=u16::MAX).map(|_| OnceLock::new()).collect(),
             options,
             ring,
@@ -270,10 +274,27 @@ impl StateDb {
         self.write_out_all()?;
         // Fails while the database recovers from a full disk. RocksDB drops flushes meanwhile, but each one delays
         // the recovery, and regular ones could prevent it (facebook/rocksdb#15132).
-        self.write(WriteBatch::default())?;
+        self.check_writable()?;
+        check_spare_files(self.db.path())?;
         let mut options = FlushOptions::default();
         options.set_wait(true);
         Ok(self.db.flush_opt(&options)?)
+    }
+
+    /// Checks that the database takes writes. It takes none after a failed flush or compaction.
+    ///
+    /// # Errors
+    ///
+    /// That failure.
+    pub fn check_writable(&self) -> Result<(), Error> {
+        let mut options = WriteOptions::default();
+        options.disable_wal(true);
+        options.set_no_slowdown(true);
+        match self.db.write_opt(WriteBatch::default(), &options) {
+            // Writes are only waiting for a compaction.
+            Err(error) if error.kind() == ErrorKind::Incomplete => Ok(()),
+            result => Ok(result?),
+        }
     }
 
     /// Sets how many flushed bytes a compaction merges, by the number of the replica in its cluster.
@@ -301,6 +322,12 @@ impl StateDb {
     #[must_use]
     pub fn properties(&self) -> Vec<(&'static str, u64)> {
         crate::properties::read(&self.db)
+    }
+
+    /// Total size in bytes of the table files that no compaction has replaced.
+    #[must_use]
+    pub fn table_bytes(&self) -> u64 {
+        self.number("rocksdb.live-sst-files-size")
     }
 
     /// Total size of the table and blob files in bytes.
@@ -364,6 +391,8 @@ fn db_options(options: &StateOptions) -> Options {
     // Write tables back as they grow: one large sync at the end would delay the log, which shares the disk.
     db_options.set_bytes_per_sync(1 << 20);
     db_options.set_keep_log_file_num(4);
+    // Half of the files that the connections of clients leave.
+    db_options.set_max_open_files(open_tables_max(12));
     // For lookups of missing rows, such as new idempotency keys. About 10 bits per row: every insert touches the
     // filter, and a larger one does not stay in the processor's caches.
     db_options.set_memtable_prefix_bloom_ratio(0.005);

@@ -7,6 +7,7 @@
 
 mod rewrite;
 mod shard;
+mod shrink;
 mod tail;
 
 use std::{
@@ -31,7 +32,12 @@ use rocksdb::{DB, DBCompressionType, Options, WriteBatch, WriteOptions};
 pub use shard::ShardLog;
 use tail::Tail;
 
-use crate::{Error, rewrite::Replacement, sealing::Sealing};
+use crate::{
+    Error,
+    descriptors::{check_spare_files, open_tables_max},
+    rewrite::Replacement,
+    sealing::Sealing,
+};
 
 const META: u8 = 1;
 const ENTRY: u8 = 2;
@@ -191,6 +197,11 @@ impl LogDb {
         Ok(ShardLog { inner: Arc::clone(&self.inner), queue, tail, shard })
     }
 
+    fn with_db<T>(&self, use_db: impl FnOnce(&DB) -> Result<T, Error>) -> Result<T, Error> {
+        let db = self.inner.db.read();
+        use_db(db.as_ref().ok_or_else(|| self.inner.closed())?)
+    }
+
     /// Why writes are failing, if they are.
     #[must_use]
     pub fn failing(&self) -> Option<String> {
@@ -257,6 +268,7 @@ fn options() -> Options {
     // Write tables back as they grow: one large sync at the end would delay writes to the log.
     options.set_bytes_per_sync(1 << 20);
     options.set_keep_log_file_num(4);
+    options.set_max_open_files(open_tables_max(64));
     options
 }
 
@@ -330,21 +342,36 @@ impl Inner {
                 }
                 let mut guard = self.stop_signal.0.lock();
                 self.stop_signal.1.wait_for(&mut guard, RETRY_PAUSE);
-                let mut db = self.db.write();
-                *db = None;
-                match open_db(&self.path) {
-                    Ok(opened) => {
-                        *db = Some(opened);
-                        break;
-                    }
-                    Err(error) => {
-                        *self.failing.lock() = Some(error.to_string());
-                        // Keep the log readable meanwhile: Raft shuts down a shard whose log it cannot read.
-                        *db = DB::open_for_read_only(&options(), &self.path, false).ok();
-                    }
+                match self.reopen() {
+                    Ok(()) => break,
+                    Err(error) => *self.failing.lock() = Some(error.to_string()),
                 }
             }
         }
+    }
+
+    /// Closes and opens the database. If that fails, it stays readable: Raft shuts down a shard whose log it cannot
+    /// read.
+    fn reopen(&self) -> Result<(), Error> {
+        check_spare_files(&self.path)?;
+        let mut db = self.db.write();
+        *db = None;
+        match open_db(&self.path) {
+            Ok(opened) => {
+                *db = Some(opened);
+                Ok(())
+            }
+            Err(error) => {
+                *db = DB::open_for_read_only(&options(), &self.path, false).ok();
+                Err(error)
+            }
+        }
+    }
+
+    /// The error of an access while there is no database. It names the cause, which tells whether a restart helps.
+    fn closed(&self) -> Error {
+        let cause = self.failing.lock().as_ref().map(|cause| format!(": {cause}")).unwrap_or_default();
+        Error::corrupt("log", format!("the database is closed{cause}"))
     }
 
     /// The committed log ids that have changed since the last call.
@@ -358,7 +385,7 @@ impl Inner {
 
     fn write(&self, operations: &[Op], committed: &[(ShardId, Bytes)]) -> Result<(), Error> {
         let db = self.db.read();
-        let db = db.as_ref().ok_or_else(|| Error::corrupt("log", "the database is closed"))?;
+        let db = db.as_ref().ok_or_else(|| self.closed())?;
         let (mut batch, mut sealing) = (WriteBatch::default(), Sealing::new(self.ring.as_deref()));
         // First, so that every other operation on the same entry wins.
         for op in operations {
@@ -455,7 +482,7 @@ impl Inner {
 
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
         let db = self.db.read();
-        let db = db.as_ref().ok_or_else(|| Error::corrupt("log", "the database is closed"))?;
+        let db = db.as_ref().ok_or_else(|| self.closed())?;
         Ok(db.get(key)?.map(Bytes::from))
     }
 }

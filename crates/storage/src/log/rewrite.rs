@@ -3,7 +3,6 @@
 use std::sync::mpsc;
 
 use keyring::KeyId;
-use rocksdb::DB;
 
 use super::{Done, ENTRY, LogDb, Op};
 use crate::{
@@ -12,16 +11,7 @@ use crate::{
     sealing::Sealing,
 };
 
-fn closed() -> Error {
-    Error::corrupt("log", "the database is closed")
-}
-
 impl LogDb {
-    fn with_db<T>(&self, use_db: impl FnOnce(&DB) -> Result<T, Error>) -> Result<T, Error> {
-        let db = self.inner.db.read();
-        use_db(db.as_ref().ok_or_else(closed)?)
-    }
-
     fn page(&self, from: &[u8], key: KeyId) -> Result<Page, Error> {
         self.with_db(|db| Page::read(db, from, &[ENTRY + 1], key))
     }
@@ -29,6 +19,7 @@ impl LogDb {
     /// Through the writer, since an entry may be truncated or purged at any other moment.
     fn replace_entries(&self, entries: Vec<Replacement>) -> Result<(), Error> {
         let (sender, written) = mpsc::channel();
+        let closed = || self.inner.closed();
         let done: Done = Box::new(move |result| drop(sender.send(result)));
         self.queue.as_ref().ok_or_else(closed)?.send(Op::Replace { entries, done }).map_err(|_| closed())?;
         loop {

@@ -185,7 +185,7 @@ impl ShardLog {
     /// Entries on disk, and the index after them. They begin later than the range if its start is purged.
     fn read_db(&self, range: &Range<u64>, bytes_max: usize) -> Result<(Vec<Bytes>, u64), Error> {
         let db = self.inner.db.read();
-        let db = db.as_ref().ok_or_else(|| Error::corrupt("log", "the database is closed"))?;
+        let db = db.as_ref().ok_or_else(|| self.inner.closed())?;
         let (from, to) = (entry_key(self.shard, range.start), entry_key(self.shard, range.end));
         let mut options = ReadOptions::default();
         options.set_iterate_upper_bound(to);
@@ -211,7 +211,7 @@ impl ShardLog {
     /// The first or last entry on disk.
     fn edge(&self, last: bool) -> Result<Option<(u64, Bytes)>, Error> {
         let db = self.inner.db.read();
-        let db = db.as_ref().ok_or_else(|| Error::corrupt("log", "the database is closed"))?;
+        let db = db.as_ref().ok_or_else(|| self.inner.closed())?;
         let (low, high) = (entry_key(self.shard, 0), entry_key(self.shard, u64::MAX));
         let mut options = ReadOptions::default();
         options.set_iterate_lower_bound(low);
@@ -226,7 +226,7 @@ impl ShardLog {
         }
     }
 
-    fn first_index(&self) -> Result<Option<u64>, Error> {
+    pub(super) fn first_index(&self) -> Result<Option<u64>, Error> {
         let in_tail = self.tail.lock().entries.front().map(|(first, _)| *first);
         let on_disk = self.edge(false)?.map(|(index, _)| index);
         Ok(match (in_tail, on_disk) {

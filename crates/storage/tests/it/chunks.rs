@@ -122,3 +122,17 @@ async fn snapshots_and_checkpoints_carry_chunks() {
     other.discard(SHARD, Bytes::from_static(b"applied")).unwrap();
     reclaim_down_to(&other, 0).await;
 }
+
+#[tokio::test]
+async fn a_full_disk_gets_back_the_space_of_few_removed_chunks() {
+    let temp = tempfile::tempdir().unwrap();
+    let db = open(temp.path());
+    let texts = put_chunks(&db);
+    delete_chunks(&db, 0..10);
+    let is_freed = async || {
+        db.reclaim_all().unwrap();
+        (db.disk_bytes() < 91 * CHUNK_BYTES).then_some(())
+    };
+    testkit::wait_until("the space to be freed", Duration::from_secs(30), is_freed).await.unwrap();
+    assert!(db.view(SHARD).chunk(Digest([99; 32])).as_ref() == texts.last());
+}

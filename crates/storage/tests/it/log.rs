@@ -161,3 +161,29 @@ fn log_is_readable_while_the_disk_is_full() {
     drop((log, db));
     drop(disk);
 }
+
+#[test]
+fn shrinking_frees_purged_entries_and_keeps_the_others() {
+    let temp = tempfile::tempdir().unwrap();
+    let bytes = || -> u64 {
+        std::fs::read_dir(temp.path())
+            .unwrap()
+            .filter_map(|file| Some(file.ok()?.metadata().ok()?.len()))
+            .sum()
+    };
+    let db = LogDb::open(temp.path(), options()).unwrap();
+    let (log, mut noise) = (db.shard(ShardId(0)).unwrap(), crate::full_disk::noise());
+    let entries: Vec<(u64, Bytes)> = (1..=500).map(|index| (index, noise())).collect();
+    wait(|done| log.append(entries.clone(), done));
+    // Moves them to a table, where a purge alone frees nothing.
+    db.shrink().unwrap();
+    wait(|done| log.purge(491, Bytes::from_static(b"purged"), done).unwrap());
+    assert!(bytes() > 5_000_000);
+    db.shrink().unwrap();
+    assert!(bytes() < 1_000_000, "{} bytes", bytes());
+    assert_eq!(
+        read(&log, 491..501),
+        entries[490..].iter().map(|(_, entry)| entry.clone()).collect::<Vec<_>>()
+    );
+    append(&log, 501..502);
+}
