@@ -7,8 +7,7 @@ use std::{
     time::Duration,
 };
 
-use axum::serve::ListenerExt as _;
-use tls::{Incoming, ListenerKind, Tls};
+use tls::{Incoming, ListenerKind, Sockets, Tls};
 use tokio::{net::TcpListener, sync::watch, task::JoinHandle, time::Instant};
 
 use crate::accept::{self, Gate};
@@ -70,12 +69,7 @@ pub fn serve_http(
         let incoming = Incoming::new(listener, tls, ListenerKind::Clients)?;
         return Ok(tokio::spawn(accept::serve(incoming, gate, routes, stopping)));
     }
-    // Without `TCP_NODELAY`, each small response would be delayed by 40 ms to fill a packet.
-    let listener = listener.tap_io(|stream| {
-        // A stream that is already closed fails on its first read.
-        let _ = stream.set_nodelay(true);
-    });
-    Ok(tokio::spawn(accept::serve(listener, gate, routes, stopping)))
+    Ok(tokio::spawn(accept::serve(Sockets::new(listener, ListenerKind::Clients), gate, routes, stopping)))
 }
 
 #[cfg(test)]

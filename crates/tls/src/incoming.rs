@@ -11,24 +11,13 @@ use tokio::{
 };
 use tokio_rustls::TlsAcceptor;
 
-use crate::{Connection, Tls};
+use crate::{Connection, ListenerKind, Sockets, Tls};
 
 /// Timeout of a handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of concurrent handshakes. Further connections wait in the kernel's accept queue.
 const HANDSHAKES_MAX: usize = 256;
 const QUEUE_LEN: usize = 64;
-/// Pause after a failed accept, which is most likely caused by too many open files.
-const ACCEPT_RETRY_PAUSE: Duration = Duration::from_millis(100);
-
-/// Who may connect to a listener.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ListenerKind {
-    /// Nodes of the cluster, which must present a certificate signed by its authority.
-    Peers,
-    /// Any client.
-    Clients,
-}
 
 /// A TLS listener for axum and tonic.
 #[derive(Debug)]
@@ -101,17 +90,10 @@ async fn accept(
     kind: ListenerKind,
     sender: mpsc::Sender<(Connection, SocketAddr)>,
 ) {
-    let permits = Arc::new(Semaphore::new(HANDSHAKES_MAX));
+    let (mut sockets, permits) = (Sockets::new(listener, kind), Arc::new(Semaphore::new(HANDSHAKES_MAX)));
     loop {
         let Ok(permit) = Arc::clone(&permits).acquire_owned().await else { return };
-        let (stream, from) = match listener.accept().await {
-            Ok(accepted) => accepted,
-            Err(error) => {
-                tracing::warn!(%error, "failed to accept a connection");
-                tokio::time::sleep(ACCEPT_RETRY_PAUSE).await;
-                continue;
-            }
-        };
+        let (stream, from) = sockets.accept().await;
         // Subscribe first, so that a revocation during the handshake is not missed.
         let changes = (kind == ListenerKind::Clients || tls.options.crl.is_some()).then(|| tls.changes());
         let material = tls.current();
@@ -121,8 +103,6 @@ async fn accept(
         };
         let (acceptor, sender) = (TlsAcceptor::from(config), sender.clone());
         tokio::spawn(async move {
-            // Send small responses without delay. If the connection is already closed, the next read fails.
-            let _ = stream.set_nodelay(true);
             match timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await {
                 Ok(Ok(stream)) => {
                     drop(permit);

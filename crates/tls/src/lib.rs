@@ -8,6 +8,7 @@
 //! - **Invariant:** certificates that fail to load never replace those in use.
 //! - **Invariant:** a peer must present a certificate that the authority signed for the name of a node
 //!   (`names.rs`).
+//! - **Invariant:** incoming connections leave a twelfth of the limit of open files, and those of clients a sixth.
 //! - TLS 1.3 and 1.2, with aws-lc-rs as the only crypto provider.
 //! - **Not here:** authorization.
 
@@ -18,6 +19,7 @@ mod dev;
 mod incoming;
 mod material;
 mod names;
+mod sockets;
 
 use std::{
     path::{Path, PathBuf},
@@ -30,9 +32,10 @@ use bytes::Bytes;
 pub use client::{client_config, http_client_config};
 pub use connection::{ClientCertificate, Connection, Remote};
 pub use dev::{DevCertificates, add_dev_hosts, dev_certificates};
-pub use incoming::{Incoming, ListenerKind};
+pub use incoming::Incoming;
 pub use material::{Expiry, Material};
 pub use names::Peers;
+pub use sockets::{ListenerKind, Sockets};
 use tokio::sync::watch;
 use tokio_rustls::rustls::pki_types::{CertificateDer, pem::PemObject as _};
 

@@ -18,15 +18,17 @@ pub struct Http {
     /// and a node applies its rate limit per address to the client that their `X-Forwarded-For` header names.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub trusted_proxies: Vec<String>,
-    /// Concurrent connections, 16 to 1,000,000, counted separately for HTTP and gRPC. Default: 10,000.
+    /// Concurrent connections, 16 to 1,000,000, counted separately for HTTP and gRPC. None is accepted while five
+    /// sixths of the limit of open files are in use. Default: 10,000.
     pub connections: usize,
     /// Concurrent connections per client address (per /64 network for IPv6). Loopback is exempt. Default: 256.
     pub connections_per_address: usize,
     /// Seconds in which the head of a request must arrive, 1 to 600. Default: 10.
     pub head_seconds: u64,
-    /// Maximum seconds between two chunks of a request body, 1 to 600. Default: 30.
+    /// Maximum seconds between two chunks of a request body or a gRPC message, or in which a client reads nothing of a
+    /// large response that is held in memory, 1 to 600. Default: 30.
     pub body_seconds: u64,
-    /// Seconds after which an idle connection is closed, 1 to 3,600. Default: 120.
+    /// Seconds after which an idle connection is closed, or a response that is left unread, 1 to 3,600. Default: 120.
     pub idle_seconds: u64,
     /// Concurrent long-running requests per tenant: streams of events, changes and starts, and starts that wait for
     /// their session to end. Default: 1,000.

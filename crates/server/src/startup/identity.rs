@@ -170,7 +170,10 @@ async fn serve_until<T>(
     let edge_and_gate = (access.edge.clone(), Arc::clone(&access.http_gate));
     let (waiting, tokens) = (Arc::clone(waiting), access.tokens.clone());
     let found = match &access.tls {
-        None => bootstrap::serve(listener, edge_and_gate, waiting, tokens, found).await,
+        None => {
+            let listener = tls::Sockets::new(listener, tls::ListenerKind::Clients);
+            bootstrap::serve(listener, edge_and_gate, waiting, tokens, found).await
+        }
         Some(tls) => {
             let listener = incoming(listener, tls.clone())?;
             bootstrap::serve(listener, edge_and_gate, waiting, tokens, found).await

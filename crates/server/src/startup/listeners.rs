@@ -8,10 +8,9 @@ use edge::{
 };
 use futures_util::{Stream, StreamExt as _, future::Either, stream};
 use gateway::{Gateway, grpc, http};
-use tls::{Incoming, ListenerKind, Tls};
+use tls::{Incoming, ListenerKind, Sockets, Tls};
 use tokio::{net::TcpListener, sync::watch, task::JoinHandle};
 use tokio_util::task::AbortOnDropHandle;
-use tonic::transport::server::TcpIncoming;
 
 use crate::{Config, error::StartError};
 
@@ -59,7 +58,7 @@ pub(super) fn serve_grpc(
     let (stopping, listener) = (gateway.stopping.clone(), into_tokio(listener)?);
     let incoming = match tls {
         None => {
-            let plain = TcpIncoming::from(listener).with_nodelay(Some(true));
+            let plain = Sockets::new(listener, ListenerKind::Clients).into_stream();
             Either::Left(accept::gated(plain, gate))
         }
         Some(tls) => Either::Right(accept::gated(incoming(listener, tls)?.into_stream(), gate)),
