@@ -8,8 +8,10 @@
 //! - **Invariant:** effects are delivered and replies sent only after the rows of their batch are visible.
 //! - **Invariant:** an entry's position is one more than the previous entry's. Every replica refuses all
 //!   commands of an entry with a wrong position.
-//! - **Invariant:** a full disk is never reported to Raft, which stops a shard for good on any storage error. Applying
-//!   entries, installing a snapshot and computing a digest wait for space. The log and views stay readable meanwhile.
+//! - **Invariant:** a write that the machine fails is never reported to Raft, which stops a shard for good on any
+//!   storage error. Applying entries, installing a snapshot and computing a digest wait. The log and views stay
+//!   readable.
+//! - **Invariant:** a node proposes only removals once its disk is down to its reserve.
 //! - **Invariant:** each effect reaches a new leader either through the tables or through its channel, never both.
 //! - **Invariant:** a leader that is cut off refuses commands after five heartbeats. Requests in flight end as unknown
 //!   within twenty.

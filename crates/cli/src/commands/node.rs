@@ -24,6 +24,8 @@ use crate::{
 
 /// How long a node that leaves its cluster waits for work in flight. As part of a standby, it has none.
 const RESTART_DRAIN: Duration = Duration::from_secs(1);
+/// How long a node that cannot write tries to stop before it starts again. Like a crash, that loses nothing.
+const RESTART_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Args)]
 pub(crate) struct NodeArgs {
@@ -171,7 +173,8 @@ fn read(args: &CommonArgs) -> anyhow::Result<Config> {
 
 /// Runs a node until it is asked to stop, then stops it cleanly. Calls `announce` once the node is ready.
 ///
-/// A node that leaves its cluster for a new copy of the owner starts again in the same process.
+/// A node that leaves its cluster for a new copy of the owner, or whose storage is stuck, starts again in the same
+/// process.
 pub(crate) async fn serve(config: &Config, announce: impl AsyncFnOnce(&Server)) -> anyhow::Result<ExitCode> {
     // Before the start: without a handler, a signal kills the process, or is ignored if it is a container's first.
     let stop = stop_signal()?;
@@ -212,10 +215,13 @@ pub(crate) async fn serve(config: &Config, announce: impl AsyncFnOnce(&Server)) 
         tracing::info!("stopping: waiting for running work to finish");
         Duration::from_secs(config.node.drain_seconds)
     } else {
-        tracing::info!("stopping to start again as a new node");
+        tracing::info!("stopping to start again");
         RESTART_DRAIN
     };
-    server.stop(drain).await;
+    let is_stuck = !stop.is_cancelled() && server.has_stopped_writes();
+    // Not dropped before the restart, which would wait for the threads that retry a write.
+    let mut stopping = Box::pin(server.stop(drain));
+    let _ = tokio::time::timeout(if is_stuck { RESTART_TIMEOUT } else { Duration::MAX }, &mut stopping).await;
     // Fails if the file is already gone.
     let _ = std::fs::remove_file(pid_file);
     tracing::info!("stopped");

@@ -150,3 +150,69 @@ async fn full_disk_of_one_node_does_not_stop_the_cluster() {
     drop(cluster);
     drop(mount);
 }
+
+/// The size of the files of a node's log database.
+fn log_bytes(cluster: &Cluster, node: usize) -> u64 {
+    let files = fs::read_dir(cluster.directory(node).join("data/log")).unwrap();
+    files.filter_map(|file| Some(file.ok()?.metadata().ok()?.len())).sum()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_that_has_filled_its_disks_restarts_deletes_and_resumes() {
+    const RESERVE_MIB: u64 = 16;
+    let (temp, timeout) = (tempfile::tempdir().unwrap(), Duration::from_secs(60));
+    let mount = |node: usize| {
+        let disk = temp.path().join(format!("node-{node}"));
+        fs::create_dir(&disk).unwrap();
+        SmallDisk::mount(&disk, 64)
+    };
+    let Some(disks) = (0..3).map(mount).collect::<Option<Vec<_>>>() else { return };
+    let config = format!("[node]\nshards = 2\ndisk_free_min_mib = {RESERVE_MIB}\n[log]\nlevel = \"warn\"\n");
+    let mut cluster = Cluster::start(temp.path(), 3, &config).await.unwrap();
+    let api = Api::new(&cluster.url(0)).unwrap();
+    api.apply("name: w\nsteps:\n  - {id: a, value: '1'}\n").await.unwrap();
+    let mut sessions = Vec::new();
+    loop {
+        let noise: String = (0..6_000).map(|_| format!("{:016x}", rand::random::<u64>())).collect();
+        match api.start("w", &format!("k-{}", rand::random::<u64>()), &json!(noise)).await {
+            Ok(id) => sessions.push(id),
+            Err(error) if error.to_string().contains("writes_stopped") && sessions.len() > 100 => break,
+            Err(_) => cluster.until_writable(0).await.unwrap(),
+        }
+    }
+    for id in &sessions {
+        let ended = wait_until("its end", timeout, async || {
+            (api.get(&format!("/v1/sessions/{id}")).await.ok()?["status"] == "completed").then_some(())
+        });
+        ended.await.unwrap_or_else(|error| panic!("{id}: {error}\n{}", cluster.log_tails()));
+    }
+
+    // Takes away what the logs give back, so that only a deletion makes room.
+    let full = wait_until("the logs to shrink and writes to stay stopped", timeout, async || {
+        let mut is_full = true;
+        for (node, disk) in disks.iter().enumerate() {
+            is_full &= log_bytes(&cluster, node) < 5 << 20;
+            disk.leave_at_most((RESERVE_MIB - 3) << 20).unwrap();
+            is_full &= cluster.status(node).await.ok()?["writes_stopped"].is_string();
+        }
+        is_full.then_some(())
+    });
+    full.await.unwrap_or_else(|error| panic!("{error}\n{}", cluster.log_tails()));
+    cluster.kill(0).unwrap();
+    cluster.spawn(0).unwrap();
+
+    for id in &sessions {
+        let path = format!("/v1/sessions/{id}");
+        let deleted = wait_until("its deletion", timeout, async || {
+            (api.delete(&path).await.is_ok() || api.find(&path).await.ok()?.is_none()).then_some(())
+        });
+        deleted.await.unwrap_or_else(|error| panic!("{id}: {error}\n{}", cluster.log_tails()));
+    }
+    for node in 0..3 {
+        cluster.until_writable(node).await.unwrap();
+    }
+    let started = wait_until("a start", timeout, async || api.start("w", "after", &json!(0)).await.ok());
+    started.await.unwrap_or_else(|error| panic!("{error}\n{}", cluster.log_tails()));
+    drop(cluster);
+    drop(disks);
+}

@@ -1,12 +1,19 @@
 //! A replica's part in the disk maintenance of its node.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use ids::Position;
 use machine::Read as _;
+use openraft::{async_runtime::watch::WatchReceiver as _, errors::Fatal};
 
 use super::replica::Replica;
-use crate::{Group, raft::Applied};
+use crate::{
+    Group,
+    raft::{Applied, LogId},
+};
+
+/// How long a purge on a full disk is awaited. If it takes longer, the next flush frees its space.
+const PURGE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What a replica had applied before a flush. The group may have another replica afterwards, to which it does not
 /// apply.
@@ -33,6 +40,14 @@ impl Group {
     /// Why the rows of this replica cannot be written, if so.
     pub(crate) fn write_error(&self) -> Option<String> {
         self.replica().machine.failing()
+    }
+
+    /// The error of the storage for which Raft has shut this replica down, if any.
+    pub(crate) fn storage_error(&self) -> Option<String> {
+        let metrics = self.raft().metrics();
+        let state = metrics.borrow_watched().running_state.clone();
+        let Err(Fatal::StorageError(error)) = state else { return None };
+        Some(format!("shard {}: {error}", self.shard))
     }
 
     /// The last entry that is applied and on disk. It is committed, so Raft never truncates it.
@@ -75,5 +90,18 @@ impl Group {
     pub(crate) async fn purge_log(&self, upto: u64) {
         // The replica may have stopped.
         let _ = self.replica().raft.trigger().purge_log(upto).await;
+    }
+
+    /// Like [`Group::purge_log`], but waits for it. A leader keeps what a follower lacks, whose disk may be too full
+    /// for a snapshot.
+    pub(crate) async fn purge_replicated(&self, upto: u64) {
+        let index = |id: Option<LogId>| id.map_or(0, |id| id.index());
+        let (metrics, wait) = (self.raft().metrics(), self.raft().wait(Some(PURGE_TIMEOUT)));
+        let matched = metrics.borrow_watched().replication.clone().unwrap_or_default();
+        let upto = matched.into_values().map(index).fold(upto, u64::min);
+        if upto > 0 && wait.metrics(|now| index(now.snapshot) >= upto, "a snapshot").await.is_ok() {
+            self.purge_log(upto).await;
+            let _ = wait.metrics(|now| index(now.purged) >= upto, "a purge").await;
+        }
     }
 }

@@ -18,6 +18,7 @@ use tokio::sync::mpsc;
 use crate::{
     Group, ProposeError,
     group::batcher::Proposed,
+    node::stop::Stop,
     raft::{PARTS_LEN, export, is_routine, records},
 };
 
@@ -204,7 +205,7 @@ impl Group {
         body: Bytes,
     ) -> Result<impl Future<Output = Result<(), ProposeError>> + use<>, ProposeError> {
         let stopped = self.stopped.borrow().clone();
-        if let Some(reason) = stopped {
+        if let Some(Stop { reason, .. }) = stopped.filter(Stop::is_total) {
             return Err(ProposeError::WritesStopped { reason });
         }
         let outcome = self.enqueue(Proposed::Entry(body))?;

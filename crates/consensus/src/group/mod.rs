@@ -50,6 +50,7 @@ use crate::{
     },
     mutants::{self, Mutant},
     net::Links,
+    node::stop::Stop,
     raft::{Commits, Raft},
 };
 
@@ -143,7 +144,7 @@ pub struct Group {
     suspicion: Arc<Mutex<Option<Suspicion>>>,
     effects: Effects,
     state: Arc<StateDb>,
-    stopped: watch::Receiver<Option<String>>,
+    stopped: watch::Receiver<Option<Stop>>,
     acts: watch::Receiver<Permission>,
     clock: Arc<ClusterClock>,
     time: ShardTime,
@@ -390,7 +391,7 @@ impl Group {
 
     fn queue_command(&self, command: Command) -> Result<oneshot::Receiver<ProposalResult>, ProposeError> {
         let stopped = self.stopped.borrow().clone();
-        if let Some(reason) = stopped {
+        if let Some(Stop { reason, .. }) = stopped.filter(|stop| stop.refuses(&command)) {
             return Err(ProposeError::WritesStopped { reason });
         }
         self.check_gate(&command)?;

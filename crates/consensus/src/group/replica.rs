@@ -25,6 +25,7 @@ use crate::{
     clock::Anchor,
     groups::CATALOG,
     net::Links,
+    node::stop::Stop,
     raft::{Applied, Commits, LogId, LogStore, Network, Raft, SentParts, StateMachine, records},
 };
 
@@ -43,7 +44,7 @@ pub(crate) struct Host {
     pub(crate) clock: Arc<ClusterClock>,
     pub(crate) anchor: Option<Anchor>,
     /// Why writes are stopped, if they are.
-    pub(crate) stopped: watch::Receiver<Option<String>>,
+    pub(crate) stopped: watch::Receiver<Option<Stop>>,
     /// Whether the cluster has a [`Layout`], without which every node hosts every shard.
     pub(crate) has_layout: watch::Sender<bool>,
     /// Makes the node ask its peers for their reports at once.

@@ -4,7 +4,7 @@ use std::{
     collections::BTreeSet,
     pin::Pin,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -14,6 +14,7 @@ use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, future::BoxFuture, stream};
 use ids::{NodeId, ShardId};
 use machine::Command;
+use openraft::EntryPayload;
 use parking_lot::RwLock;
 use proto::peer::{
     self, AppendRequest, AppendResponse, Requests, Response, Responses, SnapshotPart,
@@ -21,20 +22,21 @@ use proto::peer::{
     roster_service_server::{RosterService, RosterServiceServer},
 };
 use storage::{Identity, StateDb};
-use tls::{Incoming, ListenerKind, Tls};
+use tls::{Incoming, ListenerKind, Sockets, Tls};
 use tokio::sync::{mpsc, watch};
-use tonic::{Status, Streaming, metadata::MetadataMap, transport::server::TcpIncoming};
+use tonic::{Status, Streaming, metadata::MetadataMap};
 
 use super::{
     Start, Starts, Throttle, batches::Batches, header, links::MESSAGE_BYTES_MAX, requests::DAMAGED,
-    starts::Accepted, wire,
+    snapshots::refuse, starts::Accepted, wire,
 };
 use crate::{
     ClusterClock, Group, Groups, Layout, Member, Observer, ProposeError,
     group::members,
     groups::CATALOG,
-    node::{join, roster},
+    node::{join, roster, stop::Stop},
     placement::reports::Reports,
+    raft::Entry,
     versions,
 };
 
@@ -66,7 +68,7 @@ pub(crate) struct Service {
     /// Whether the node transfers away its leadership, including any that it wins in an election.
     pub(crate) resigning: AtomicBool,
     /// Why writes are stopped, if they are.
-    pub(crate) stopped: watch::Receiver<Option<String>>,
+    pub(crate) stopped: watch::Receiver<Option<Stop>>,
     pub(crate) request_handler: RwLock<Option<RequestHandler>>,
     pub(crate) command_gate: RwLock<Option<CommandGate>>,
     pub(crate) starts: Starts,
@@ -113,6 +115,17 @@ impl Service {
             || self.stopped.borrow().is_some()
             || !self.is_member()
             || self.layout().is_some_and(|layout| layout.leaving.contains(&self.identity.node))
+    }
+
+    /// Why there is no room for the entries of a leader, if so. The last of the disk is kept for a restart, and for the
+    /// entries without commands, which a new leader needs to serve reads.
+    fn lacks_room_for(&self, entries: &[Entry]) -> Option<String> {
+        let stopped = self.stopped.borrow();
+        let stop = stopped.as_ref().filter(|stop| stop.is_total() && stop.shortage.is_some())?;
+        entries
+            .iter()
+            .any(|entry| matches!(entry.payload, EntryPayload::Normal(_)))
+            .then(|| stop.reason.clone())
     }
 
     fn layout(&self) -> Option<Layout> {
@@ -212,8 +225,11 @@ impl PeerService for Served {
             return Err(Status::unavailable(DAMAGED));
         }
         let (service, stream_group) = (Arc::clone(&self.0), Arc::new(group.clone()));
+        let refusal = Arc::new(OnceLock::<Status>::new());
+        let refused = Arc::clone(&refusal);
         let entries = stream::unfold((request.into_inner(), accepted), move |(mut requests, accepted)| {
             let (service, group) = (Arc::clone(&service), Arc::clone(&stream_group));
+            let refused = Arc::clone(&refused);
             async move {
                 let message = requests.message().await.ok()??;
                 // Nothing waits for a new learner, so its catch-up traffic is throttled to leave room for the rest.
@@ -223,6 +239,11 @@ impl PeerService for Served {
                 match wire::to_append_request(message) {
                     Ok(append) => {
                         group.record_leader(append.vote);
+                        if let Some(reason) = service.lacks_room_for(&append.entries) {
+                            // The stream ends here, so this is the only one.
+                            let _ = refused.set(refuse(&reason).await);
+                            return None;
+                        }
                         Some((append, (requests, accepted)))
                     }
                     Err(error) => {
@@ -236,6 +257,8 @@ impl PeerService for Served {
             Ok(result) => Ok(wire::append_response(&result)),
             Err(fatal) => Err(Status::unavailable(fatal.to_string())),
         });
+        let end = stream::once(async move { refusal.get().cloned().map(Err) });
+        let responses = responses.chain(end.filter_map(std::future::ready));
         let mut response = tonic::Response::new(responses.boxed() as Self::AppendStream);
         response.metadata_mut().insert(header::MACHINE_VERSION, machine::MACHINE_VERSION.into());
         Ok(response)
@@ -332,7 +355,7 @@ pub(super) async fn accept(
 ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
     match tls {
         None => {
-            let incoming = TcpIncoming::from(listener).with_nodelay(Some(true));
+            let incoming = Sockets::new(listener, ListenerKind::Peers).into_stream();
             router.serve_with_incoming(incoming).await?;
         }
         Some(tls) => {

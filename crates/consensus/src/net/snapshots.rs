@@ -9,12 +9,15 @@ use storage::Import;
 use tonic::{Status, Streaming};
 
 use super::{Service, Throttle, requests::DAMAGED};
-use crate::raft::{SnapshotSource, records};
+use crate::{
+    node::stop::Stop,
+    raft::{SnapshotSource, records},
+};
 
-/// Delay of a refusal. The leader tries again at once, and begins to read its shard each time.
+/// Delay of a refusal. The leader tries again at once, and begins to read its shard or its log each time.
 const REFUSAL_DELAY: Duration = Duration::from_secs(1);
 
-async fn refuse(reason: &str) -> Status {
+pub(super) async fn refuse(reason: &str) -> Status {
     tokio::time::sleep(REFUSAL_DELAY).await;
     Status::unavailable(reason)
 }
@@ -36,7 +39,7 @@ impl Service {
             return Err(refuse(DAMAGED).await);
         }
         let stopped = self.stopped.borrow().clone();
-        if let Some(reason) = stopped {
+        if let Some(Stop { reason, .. }) = stopped.filter(Stop::is_total) {
             return Err(refuse(&reason).await);
         }
         let vote = head.vote.map(records::to_vote);
@@ -47,10 +50,11 @@ impl Service {
         let (state, shard, applied) = (Arc::clone(&self.state), group.shard(), head.applied);
         let import = blocking(move || state.import(shard, applied)).await?;
         let mut stopped = self.stopped.clone();
+        let is_total = |stop: &Option<Stop>| stop.as_ref().is_some_and(Stop::is_total);
         let import = tokio::select! {
             import = receive_rows(&mut parts, import, &self.intake) => import?,
             // The rest of the disk is needed to remove these rows again.
-            () = async { drop(stopped.wait_for(Option::is_some).await) } => {
+            () = async { drop(stopped.wait_for(is_total).await) } => {
                 return Err(Status::resource_exhausted("writes stopped while the snapshot arrived"));
             }
         };

@@ -12,6 +12,8 @@ mod replicas;
 pub(crate) mod requests;
 pub(crate) mod roster;
 mod start;
+pub(crate) mod stop;
+mod writability;
 
 use std::{
     collections::BTreeMap,
@@ -35,6 +37,7 @@ use self::{
     peers::Peers,
     probe::RemovalReason,
     quorum::Quorums,
+    stop::{Severity, Stop},
 };
 use crate::{
     Clock, Groups, Leadership, Member, Permission, PlacementOptions,
@@ -76,7 +79,7 @@ pub struct NodeOptions {
     pub heartbeat: Duration,
     /// How long the calls in flight may delay a planned change of leader.
     pub drain_time: Duration,
-    /// Writes stop while the disk has fewer free bytes than this.
+    /// The reserve of the disk, beyond what pending flushes and a compaction need. Only removals may use it.
     pub free_bytes_min: u64,
     /// How often the state is flushed and the log purged. Happens earlier once 64 MiB are unflushed.
     pub flush_interval: Duration,
@@ -210,7 +213,7 @@ pub struct Node {
     starting: watch::Sender<()>,
     pub(crate) releases: Releases,
     pub(crate) quorums: Quorums,
-    stopped: watch::Receiver<Option<String>>,
+    stopped: watch::Receiver<Option<Stop>>,
     tasks: Vec<tokio::task::JoinHandle<()>>,
     /// Raft runs on its own threads, so that no request handler delays a heartbeat. `None` once the node stops.
     runtime: Option<Runtime>,
@@ -292,13 +295,26 @@ impl Node {
         self.starting.closed().await;
     }
 
+    /// Completes once an error of the storage has outlasted its cause. Only a new process can write again then.
+    pub fn until_stuck(&self) -> impl Future<Output = ()> + use<> {
+        let mut stopped = self.stopped.clone();
+        let is_stuck =
+            |stop: &Option<Stop>| stop.as_ref().is_some_and(|stop| stop.severity == Severity::Stuck);
+        async move {
+            let has_ended = stopped.wait_for(is_stuck).await.is_err();
+            if has_ended {
+                std::future::pending::<()>().await;
+            }
+        }
+    }
+
     /// The node's current status.
     #[must_use]
     pub fn status(&self) -> Status {
         Status {
             shards: self.groups.iter().map(|(shard, group)| (*shard, group.current_leadership())).collect(),
             broken: self.groups.iter().filter_map(|(shard, group)| Some((*shard, group.broken()?))).collect(),
-            writes_stopped: self.stopped.borrow().clone(),
+            writes_stopped: self.stopped.borrow().as_ref().map(|stop| stop.reason.clone()),
             joining: self.directory.is_joining(),
             join_failure: self.join_failure.lock().clone(),
             draining: self.service.draining.load(Ordering::SeqCst),

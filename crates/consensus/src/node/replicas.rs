@@ -24,7 +24,7 @@ fn beyond_repair(shard: ShardId, reason: &str) -> Error {
 
 /// Whether an error comes from the machine and not from the data, which must then not be discarded. `RocksDB` and
 /// openraft pass on only the text of a cause.
-fn is_transient(error: &str) -> bool {
+pub(super) fn is_transient(error: &str) -> bool {
     const CAUSES: [&str; 7] = [
         "No space left on device",
         "NoSpace",

@@ -33,6 +33,8 @@ use crate::{
         observer::MeasurementStore,
         probe::{self, RemovalReason},
         quorum::Quorums,
+        stop::Stop,
+        writability,
     },
     placement::{
         planner::Planner,
@@ -178,7 +180,7 @@ impl Node {
     }
 
     /// Starts the background tasks. `stop` publishes why writes are stopped.
-    fn spawn_tasks(&mut self, options: NodeOptions, stop: watch::Sender<Option<String>>) {
+    fn spawn_tasks(&mut self, options: NodeOptions, stop: watch::Sender<Option<Stop>>) {
         if let Some(tls) = &options.tls {
             self.tasks.push(tokio::spawn(tls.clone().watch()));
         }
@@ -203,8 +205,11 @@ impl Node {
             groups: self.groups.clone(),
             log: Arc::clone(&self.log),
             state: Arc::clone(&self.state),
+            stopped: self.stopped.clone(),
+            flush_error: Arc::default(),
         };
-        self.tasks.push(tokio::spawn(disk::watch(watcher.clone(), self.clock(), stop)));
+        self.tasks.push(tokio::spawn(writability::watch(watcher.clone(), stop)));
+        self.tasks.push(tokio::spawn(disk::record_loop(watcher.clone(), self.clock())));
         self.tasks.push(tokio::spawn(disk::reclaim_loop(watcher.clone())));
         self.tasks.push(tokio::spawn(disk::flush_loop(watcher)));
         let probes = probe::run(

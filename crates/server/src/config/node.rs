@@ -78,7 +78,8 @@ pub struct Node {
     /// trip between nodes of the cluster, and the same on all of them. If a leader falls silent, the next one is
     /// elected after eight to ten heartbeats; if only its process ends, at once. Default: 100.
     pub heartbeat_ms: u64,
-    /// Free disk space in MiB below which writes stop. Default: 64.
+    /// Disk space in MiB that stays free, beside what pending flushes and one compaction need. Below that, only expiry
+    /// and deletion are written. Default: 64.
     pub disk_free_min_mib: u64,
     /// Seconds between two flushes of the state, after which the log is truncated; 1 to 3,600. A flush starts
     /// early once 64 MiB are pending. Default: 30.

@@ -52,10 +52,9 @@ fn check_space(directory: &Path, free_min_mib: u64) -> Finding {
         }
     };
     let (free_mib, share) = (space.free >> 20, space.used_share());
-    let detail =
-        format!("{:.0} % used, {free_mib} MiB free; writes stop below {free_min_mib} MiB", 100.0 * share);
+    let detail = format!("{:.0} % used, {free_mib} MiB free; {free_min_mib} MiB are reserved", 100.0 * share);
     let remedy =
-        "enlarge the disk or shorten the retention of workflows; delete nothing in the data directory";
+        "enlarge the disk, delete sessions or shorten their retention; delete nothing in the data directory";
     if free_mib < free_min_mib {
         Finding::failed(CHECK, detail, remedy)
     } else if share > SHARE_WARNING || free_mib / 2 < free_min_mib {

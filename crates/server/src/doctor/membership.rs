@@ -83,7 +83,11 @@ fn check_status(status: Status, votes: usize) -> Vec<Finding> {
         findings.push(Finding::failed("join", reason, "remove the cause; the node keeps trying"));
     }
     findings.push(match status.writes_stopped {
-        Some(reason) => Finding::failed("writes", reason, "free disk space; the node resumes by itself"),
+        Some(reason) => Finding::failed(
+            "writes",
+            reason,
+            "delete sessions, or remove the cause; the node resumes by itself",
+        ),
         None => Finding::ok("writes", "accepted"),
     });
     findings.push(match status.refused {

@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use engine::Services;
+use futures_util::FutureExt as _;
 use gateway::Gateway;
 use regions::Derivation;
 use tls::Tls;
@@ -12,7 +13,8 @@ use tokio_util::sync::CancellationToken;
 use super::{identity::peer_address, rejoin, reload::Reloader};
 use crate::Config;
 
-/// The tasks hold the node until they are aborted. They cancel `restart` once it has to leave its cluster.
+/// The tasks hold the node until they are aborted. They cancel `restart` once it has to leave its cluster, or to
+/// open its storage again.
 pub(super) fn spawn(
     config: &Config,
     gateway: &Arc<Gateway>,
@@ -23,6 +25,8 @@ pub(super) fn spawn(
     let (node, mut tasks) = (&config.node, Vec::new());
     let (world, machine) = (node.world.clone(), node.machine.clone());
     gateway.regions.derive_from(Derivation { world, machine, awaits_restart: false });
+    let (stuck, needs_restart) = (gateway.node.until_stuck(), restart.clone());
+    tasks.push(tokio::spawn(stuck.map(move |()| needs_restart.cancel())));
     if node.world.is_some() {
         gateway.node.set_roster(&node.join);
         let (mesh, redactor) = (services.mesh.clone(), services.router.redactor().clone());

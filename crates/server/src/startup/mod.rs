@@ -21,7 +21,7 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use consensus::{Group, Leadership, Node};
 use edge::{
-    accept::{self, Gate},
+    accept::Gate,
     listeners::{listen, serve_http},
 };
 use futures_util::FutureExt as _;
@@ -37,7 +37,7 @@ pub use self::preflight::preflight;
 use self::{
     access::Access,
     identity::{identify, node_options},
-    listeners::{into_tokio, listen_quic, serve_grpc},
+    listeners::{listen_quic, serve_grpc},
     parts::Foundation,
 };
 use crate::{Config, doctor::Doctor, error::StartError, vendors};
@@ -59,7 +59,7 @@ pub struct Server {
     /// Listeners on the shards. Aborted once `tasks` have ended.
     listeners: Vec<JoinHandle<()>>,
     sla_tasks: SlaTasks,
-    /// Cancelled once the node has decided to leave its cluster.
+    /// See [`Server::restart`].
     restart: CancellationToken,
     vendor: Option<simulated::Server>,
     http: SocketAddr,
@@ -201,7 +201,9 @@ impl Server {
         if let Some((listener, _)) = metrics_listener {
             let (gate, routes) =
                 (Gate::new("metrics", config.http.limits()), http::metrics_only(Arc::clone(&gateway)));
-            tasks.push(tokio::spawn(accept::serve(into_tokio(listener)?, gate, routes, stop.subscribe())));
+            tasks.push(
+                serve_http(listener, None, gate, routes, stop.subscribe()).map_err(consensus::Error::from)?,
+            );
         }
         tasks.extend(spawn_periodic_tasks(&config, &gateway, alerting, tls.clone()));
         tasks.extend(audit::spawn(&gateway, audit_sinks));
@@ -220,10 +222,17 @@ impl Server {
         Ok(Some(Self { gateway, stop, tasks, listeners, sla_tasks, restart, vendor, http, grpc }))
     }
 
-    /// Cancelled once the node has to be stopped and started again, to become part of a new copy of its owner.
+    /// Cancelled once the node has to be stopped and started again: to become part of a new copy of its owner, or to
+    /// clear an error of its storage.
     #[must_use]
     pub fn restart(&self) -> &CancellationToken {
         &self.restart
+    }
+
+    /// Whether writes are stopped. [`Server::stop`] then waits in vain for some of its steps.
+    #[must_use]
+    pub fn has_stopped_writes(&self) -> bool {
+        self.gateway.node.status().writes_stopped.is_some()
     }
 
     /// Address that HTTP listens on.

@@ -42,7 +42,7 @@ use crate::{
 
 /// Maximum number of entries per write batch.
 const BATCH_ENTRIES: usize = 64;
-/// Pause between write attempts while the disk is full.
+/// Pause between attempts of a write that fails.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// How far a shard has applied its log, and the membership at that point.
@@ -77,7 +77,7 @@ pub struct StateMachine {
     flushed: Arc<Mutex<Applied>>,
     /// What the flush of all shards has just made durable. The next snapshot reports it without another flush.
     captured: Arc<Mutex<Option<Applied>>>,
-    /// The error, while the disk is too full to write.
+    /// The error, while rows cannot be written.
     failing: Arc<Mutex<Option<String>>>,
     /// The digests before the latest entries that requested one.
     digests: Arc<Digests>,
@@ -355,9 +355,12 @@ impl StateMachine {
             std::thread::park_timeout(Duration::from_millis(20));
         }
         let mut written = Ok(());
+        // A batch in which a read has failed is not.
+        let is_visible =
+            || self.db.applied(self.shard).is_ok_and(|stored| stored.as_deref() == Some(&record[..]));
         self.effects.write_and_deliver(effects, || match batch.commit(&record) {
-            // The rows are in memory, where the engine sees them. Waiting for disk space in here would block it.
-            Err(error) if error.is_no_space() => {
+            // The rows are in memory, where the engine sees them. Waiting for the disk in here would block it.
+            Err(error) if error.is_io() && is_visible() => {
                 written = Err(error);
                 Ok(())
             }
@@ -372,11 +375,11 @@ impl StateMachine {
         Ok(replies)
     }
 
-    /// Retries a failed write while the disk is full. Nothing is lost meanwhile, and the amount of unwritten
+    /// Retries a failed write while the machine fails it. Nothing is lost meanwhile, and the amount of unwritten
     /// rows in memory is bounded.
     fn retry_until_written(&self, mut result: Result<(), storage::Error>) -> io::Result<()> {
         while let Err(error) = result {
-            if !error.is_no_space() {
+            if !error.is_io() {
                 return Err(error.into());
             }
             if self.failing.lock().replace(error.to_string()).is_none() {

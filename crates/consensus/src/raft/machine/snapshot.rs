@@ -71,7 +71,7 @@ impl StateMachine {
         versions::check(in_effect).map_err(|error| self.stop_permanently(error.to_string()))
     }
 
-    /// Installs a received snapshot. Waits while the disk is full: after an error, Raft would shut the shard down.
+    /// Installs a received snapshot. Waits while writes fail: after an error, Raft would shut the shard down.
     async fn install(&self, mut import: Import) -> io::Result<()> {
         loop {
             // This flushes twice, so it must not run on a thread that handles heartbeats.
@@ -83,7 +83,7 @@ impl StateMachine {
             import = returned;
             match installed {
                 Ok(()) => break,
-                Err(error) if error.is_no_space() => {
+                Err(error) if error.is_io() => {
                     if self.failing.lock().replace(error.to_string()).is_none() {
                         tracing::error!(shard = %self.shard, %error, "cannot install snapshot; retrying");
                     }
@@ -120,7 +120,7 @@ impl RaftSnapshotBuilder<Types> for StateMachine {
         let applied = self.applied();
         // After an error, Raft would shut the shard down.
         while let Err(error) = self.db.flush() {
-            if !error.is_no_space() {
+            if !error.is_io() {
                 return Err(error.into());
             }
             tokio::time::sleep(RETRY_PAUSE).await;

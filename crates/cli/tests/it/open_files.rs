@@ -1,0 +1,109 @@
+//! A lack of files, and errors that it leaves in the storage: the node says so, and recovers by itself.
+
+use std::{fs, net::SocketAddr, time::Duration};
+
+use chaos::api::Api;
+use rustix::process::{Pid, Resource, Rlimit, prlimit};
+use serde_json::json;
+use tempfile::TempDir;
+use testkit::{NodeProcess, free_address, wait_until};
+use tokio::{io::AsyncReadExt as _, net::TcpStream};
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A node that flushes every second, with a client whose connection is open.
+struct Setup {
+    node: NodeProcess,
+    ports: [SocketAddr; 2],
+    api: Api,
+    /// A session that was acknowledged before the fault.
+    session: String,
+    temp: TempDir,
+}
+
+impl Setup {
+    async fn start() -> Self {
+        let (temp, ports) =
+            (tempfile::tempdir().unwrap(), [free_address().unwrap(), free_address().unwrap()]);
+        let config = "[node]\nshards = 2\ndisk_free_min_mib = 1\nflush_seconds = 1\n";
+        let node = NodeProcess::start(temp.path(), ports[0], ports[1], config).await.unwrap();
+        let api = Api::new(&node.url()).unwrap();
+        api.apply("name: w\nsteps:\n  - {id: a, value: '1'}\n").await.unwrap();
+        let session = api.start("w", "before", &json!({})).await.unwrap();
+        let setup = Self { node, ports, api, session, temp };
+        setup.until_completed(&setup.session).await;
+        setup
+    }
+
+    fn limit_files(&self, files: u64) {
+        let pid = Pid::from_raw(self.node.pid().try_into().unwrap());
+        prlimit(pid, Resource::Nofile, Rlimit { current: Some(files), maximum: Some(1_024) }).unwrap();
+    }
+
+    async fn until_completed(&self, id: &str) {
+        let ended = wait_until("its end", TIMEOUT, async || {
+            (self.api.get(&format!("/v1/sessions/{id}")).await.ok()?["status"] == "completed").then_some(())
+        });
+        ended.await.unwrap_or_else(|error| panic!("{error}\n{}", self.node.log_tail()));
+    }
+
+    async fn until_not_ready(&self, reason: &str) {
+        let reported = wait_until("readiness to name the error", TIMEOUT, async || {
+            self.api.get("/health/ready").await.err()?.to_string().find(reason)
+        });
+        reported.await.unwrap_or_else(|error| panic!("{error}\n{}", self.node.log_tail()));
+    }
+
+    async fn until_recovered(&self) {
+        let started = wait_until("writes to resume", TIMEOUT, async || {
+            self.api.get("/health/ready").await.ok()?;
+            self.api.start("w", "after", &json!({})).await.ok()
+        });
+        let id = started.await.unwrap_or_else(|error| panic!("{error}\n{}", self.node.log_tail()));
+        self.until_completed(&id).await;
+        self.until_completed(&self.session).await;
+    }
+
+    fn starts(&self) -> String {
+        fs::read_to_string(self.temp.path().join("data/starts")).unwrap()
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn idle_connections_leave_files_for_the_storage() {
+    let setup = Setup::start().await;
+    setup.limit_files(300);
+    let mut crowd = Vec::new();
+    for port in setup.ports {
+        for _ in 0..300 {
+            crowd.push(TcpStream::connect(port).await.unwrap());
+        }
+        let mut byte = [0];
+        let closed = tokio::time::timeout(TIMEOUT, crowd.last_mut().unwrap().read(&mut byte)).await.unwrap();
+        assert_eq!(closed.unwrap_or(0), 0, "the last connection is closed");
+    }
+    let open = fs::read_dir(format!("/proc/{}/fd", setup.node.pid())).unwrap().count();
+    assert!(open < 290, "{open} files are open");
+    setup.until_recovered().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lack_of_files_stops_writes_until_it_ends() {
+    let setup = Setup::start().await;
+    setup.limit_files(3);
+    setup.until_not_ready("Too many open files").await;
+    setup.limit_files(1_024);
+    setup.until_recovered().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failed_flush_is_cleared_by_a_restart_once_its_cause_is_gone() {
+    let setup = Setup::start().await;
+    let [state, away] = ["data/state", "data/away"].map(|name| setup.temp.path().join(name));
+    fs::rename(&state, &away).unwrap();
+    setup.until_not_ready("No such file").await;
+    assert_eq!(setup.starts(), "1\n");
+    fs::rename(&away, &state).unwrap();
+    setup.until_recovered().await;
+    assert_eq!(setup.starts(), "2\n");
+}
