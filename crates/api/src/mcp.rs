@@ -46,6 +46,16 @@ pub fn session(message: &[u8]) -> Option<SessionId> {
     named?.split(SEPARATOR).next()?.parse().ok()
 }
 
+/// Where a message has its value, if it calls a tool: the input of a session, or the payload of a signal.
+#[must_use]
+pub fn value_path(message: &[u8]) -> &'static [&'static str] {
+    match text(message, &["params", "name"]).as_deref().and_then(|name| name.strip_prefix(OWN_TOOLS)) {
+        Some("start") => &["params", "arguments", "input"],
+        Some("signal") => &["params", "arguments", "payload"],
+        _ => &["params", "arguments"],
+    }
+}
+
 /// The string at a path, without parsing the rest.
 fn text(message: &[u8], path: &[&str]) -> Option<String> {
     let found = path.iter().try_fold(message, |object, name| object.get(field(object, name)?))?;

@@ -92,7 +92,10 @@ pub fn parse_with_value_at<T: for<'de> Deserialize<'de>>(
 ) -> Result<(T, Option<Payload>), ApiError> {
     let body = body?;
     if body.len() <= PARSED_BYTES_MAX {
-        return Ok((parse(Ok(body))?, None));
+        match parse(Ok(body.clone())) {
+            Err(_) if payload::depth(&body) > DEPTH_MAX => {}
+            parsed => return Ok((parsed?, None)),
+        }
     }
     offload(body.len(), move || {
         let path = path(&body);
@@ -100,7 +103,9 @@ pub fn parse_with_value_at<T: for<'de> Deserialize<'de>>(
             let inner = payload::field(&body[outer.clone()], name)?;
             Some(outer.start + inner.start..outer.start + inner.end)
         });
-        match range.filter(|range| range.len() > PARSED_BYTES_MAX) {
+        let is_apart =
+            |value: &[u8]| value.len() > PARSED_BYTES_MAX || payload::depth(value) + path.len() > DEPTH_MAX;
+        match range.filter(|range| is_apart(&body[range.clone()])) {
             Some(range) => lift(body, range, &path.join(".")),
             None => Ok((parse(Ok(body))?, None)),
         }

@@ -1,53 +1,56 @@
-//! Limits the memory that all requests in flight take while they arrive and once they are decoded.
+//! Charges requests to the budget of memory, while they arrive and once they are decoded.
 //!
 //! Each request runs in a [`scope`], and is charged as its bytes arrive. What one text or message may take is limited
 //! where it is decoded.
 
 use std::{
-    cell::Cell,
+    cell::{Cell, RefCell},
     pin::Pin,
-    sync::atomic::{AtomicUsize, Ordering},
+    sync::Arc,
     task::{Context, Poll, ready},
     time::Duration,
 };
 
-use api::{ApiError, error};
+use api::ApiError;
+use auth::Principal;
 use axum::body::Bytes;
+use edge::responses::{Payer, no_room};
+use headroom::{FREE_BYTES, Lease, Use};
 use http_body::{Body, Frame, SizeHint};
 use tokio::time::Instant;
 use workflow::footprint::{self, Footprint};
 
-/// Maximum memory for all requests together.
-const TOTAL_BYTES_MAX: usize = 512 << 20;
-/// Memory of a request that does not count, so that large requests cannot keep small ones out.
-const FREE_BYTES: usize = 64 << 10;
 /// A request that is still arriving after this time goes on only while half of the memory is free. Otherwise a few
 /// clients that send a byte now and then could keep all large requests out.
 const SLOW_AFTER: Duration = Duration::from_secs(30);
-const RETRY_AFTER_MS: u64 = 500;
-
-/// What all requests hold. Memory is a resource of the process, so this is not a part of the gateway.
-static TOTAL: AtomicUsize = AtomicUsize::new(0);
 
 tokio::task_local! {
     static CHARGE: Charge;
 }
 
+/// The sender of a request, whose tenant holds the memory for it. Those without a credential share an account.
+#[derive(Clone)]
+pub(crate) struct Account(pub(crate) Option<Arc<Principal>>);
+
+impl Payer for Account {
+    fn lease(&self, of: Use) -> Lease {
+        headroom::pool(of).lease(self.0.as_ref().map_or("", |principal| &principal.tenant))
+    }
+}
+
 /// The memory of one request.
-#[derive(Default)]
 struct Charge {
+    account: Account,
     bytes: Cell<usize>,
     is_refused: Cell<bool>,
-    /// From when it is slow. Set once its memory counts, so that small requests never read the clock.
-    slow_at: Cell<Option<Instant>>,
+    /// With the time from which it is slow. Taken once its memory counts, so that small requests cost nothing.
+    lease: RefCell<Option<(Lease, Instant)>>,
 }
 
 impl Charge {
     fn add(&self, bytes: usize) -> bool {
-        let (before, after) = (self.bytes.get(), self.bytes.get() + bytes);
-        let more = after.saturating_sub(FREE_BYTES) - before.saturating_sub(FREE_BYTES);
-        let take = |total: usize| Some(total + more).filter(|total| *total <= self.limit());
-        let fits = more == 0 || TOTAL.try_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok();
+        let after = self.bytes.get() + bytes;
+        let fits = bytes == 0 || after <= FREE_BYTES || self.grow_to(after);
         if fits {
             self.bytes.set(after);
         } else {
@@ -56,31 +59,29 @@ impl Charge {
         fits
     }
 
-    /// The most that all requests may hold for this one to get more.
-    fn limit(&self) -> usize {
-        let now = Instant::now();
-        let slow_at = self.slow_at.get().unwrap_or(now + SLOW_AFTER);
-        self.slow_at.set(Some(slow_at));
-        if now < slow_at { TOTAL_BYTES_MAX } else { TOTAL_BYTES_MAX / 2 }
+    fn grow_to(&self, bytes: usize) -> bool {
+        let (mut held, now) = (self.lease.borrow_mut(), Instant::now());
+        let (lease, slow_at) =
+            held.get_or_insert_with(|| (self.account.lease(Use::Requests), now + SLOW_AFTER));
+        let more = bytes - lease.bytes();
+        let has_spare = || {
+            let usage = headroom::pool(Use::Requests).usage();
+            // It keeps nobody out while it is alone.
+            usage.held + more <= usage.limit / 2 || usage.held <= bytes
+        };
+        (now < *slow_at || has_spare()) && lease.try_grow(more)
     }
 
     fn release(&self) {
-        let counted = self.bytes.take().saturating_sub(FREE_BYTES);
-        if counted > 0 {
-            TOTAL.fetch_sub(counted, Ordering::Relaxed);
-        }
-    }
-}
-
-impl Drop for Charge {
-    fn drop(&mut self) {
-        self.release();
+        self.bytes.set(0);
+        self.lease.take();
     }
 }
 
 /// Runs a request. What it is charged is released when it ends.
-pub(crate) fn scope<F: Future>(request: F) -> impl Future<Output = F::Output> {
-    CHARGE.scope(Charge::default(), request)
+pub(crate) fn scope<F: Future>(account: Account, request: F) -> impl Future<Output = F::Output> {
+    let (bytes, is_refused, lease) = Default::default();
+    CHARGE.scope(Charge { account, bytes, is_refused, lease }, request)
 }
 
 /// Charges the current request. Later messages of a stream arrive outside its scope: see [`reserve`].
@@ -88,15 +89,13 @@ pub(crate) fn charge(bytes: usize) -> Result<(), ApiError> {
     if CHARGE.try_with(|charge| charge.add(bytes)).unwrap_or(true) { Ok(()) } else { Err(overloaded()) }
 }
 
-/// Memory that counts until this is dropped.
-pub(crate) struct Reservation {
-    _charge: Charge,
-}
-
 /// Reserves memory for a message of a stream while it arrives.
-pub(crate) fn reserve(bytes: usize) -> Result<Reservation, ApiError> {
-    let charge = Charge::default();
-    if charge.add(bytes) { Ok(Reservation { _charge: charge }) } else { Err(overloaded()) }
+pub(crate) fn reserve(account: &Account, bytes: usize) -> Result<Option<Lease>, ApiError> {
+    if bytes <= FREE_BYTES {
+        return Ok(None);
+    }
+    let mut lease = account.lease(Use::Requests);
+    if lease.try_grow(bytes) { Ok(Some(lease)) } else { Err(overloaded()) }
 }
 
 /// Releases the memory of a request that has dropped what it decoded, and goes on to wait.
@@ -111,11 +110,7 @@ pub(crate) fn refusal() -> Option<ApiError> {
 }
 
 fn overloaded() -> ApiError {
-    let detail = format!(
-        "the requests that this node is decoding have reached their limit of {TOTAL_BYTES_MAX} bytes of memory; \
-         retry, with fewer large requests at once"
-    );
-    ApiError { retry_after_ms: Some(RETRY_AFTER_MS), ..ApiError::new(error::OVERLOADED, detail) }
+    no_room("requests that this node is decoding")
 }
 
 /// The body of a request, which is charged as it is read.
@@ -191,21 +186,22 @@ impl<B: Body<Data = Bytes> + Unpin> Body for Metered<B> {
 mod tests {
     use super::*;
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn large_requests_share_a_limit_that_small_ones_ignore() {
+        let pool = headroom::pool(Use::Requests);
+        let limit = pool.usage().limit;
+        let other = async |bytes| scope(Account(None), async { charge(bytes).is_ok() }).await;
         let first = async {
-            charge(TOTAL_BYTES_MAX + FREE_BYTES).unwrap();
-            assert!(scope(async { charge(FREE_BYTES) }).await.is_ok());
-            let refused = scope(async { charge(FREE_BYTES + 1).is_err() && refusal().is_some() });
-            assert!(refused.await && refusal().is_none());
+            charge(limit + FREE_BYTES).unwrap();
+            assert!(other(FREE_BYTES).await && !other(FREE_BYTES + 1).await && refusal().is_none());
             release();
-            assert!(scope(async { charge(TOTAL_BYTES_MAX) }).await.is_ok());
-            charge(TOTAL_BYTES_MAX).unwrap();
-            charge(1).unwrap();
-            CHARGE.with(|charge| charge.slow_at.set(Some(Instant::now())));
-            assert!(charge(1).is_err(), "a slow request gives way");
+            assert!(other(limit).await);
+            let _half = pool.try_reserve("other", limit / 2).unwrap();
+            charge(limit / 8).unwrap();
+            tokio::time::advance(SLOW_AFTER).await;
+            assert!(charge(1).is_err() && refusal().is_some(), "a slow request gives way");
         };
-        scope(first).await;
-        assert_eq!(TOTAL.load(Ordering::Relaxed), 0);
+        scope(Account(None), first).await;
+        assert_eq!(pool.usage().held, 0);
     }
 }

@@ -4,7 +4,7 @@ use std::{net::IpAddr, sync::Arc, time::Duration};
 
 use api::{
     ApiError, Operation, REGION_HEADER, Result, Right, error,
-    operations::{ServiceLevel, Surface},
+    operations::{Policy, Retry, ServiceLevel, Surface},
 };
 use auth::{Authenticated, BucketStates, Failure, Principal};
 use axum::http::{Extensions, HeaderMap, HeaderName, HeaderValue, Request};
@@ -12,7 +12,7 @@ use ids::{SessionId, TraceContext};
 use machine::Revision;
 use tokio::time::Instant;
 
-use crate::state::Gateway;
+use crate::{decoding::Account, state::Gateway};
 
 /// The session that a request is about, and the trace context given when it was started.
 #[derive(Debug, Clone, Copy)]
@@ -42,6 +42,12 @@ pub(crate) fn latency(
         (None, ServiceLevel::Timed | ServiceLevel::TimedStart) => Some((arrived.elapsed(), failed)),
         (None, ServiceLevel::Counted | ServiceLevel::Unmeasured) => None,
     }
+}
+
+/// Whether a large response may be refused for a lack of memory: its request only reads, and has not waited for any.
+pub(crate) fn is_refusable(operation: Operation, policy: Policy) -> bool {
+    use Operation::{ListExchanges, ListSessionCalls, WaitSession};
+    policy.retry == Retry::Read && !matches!(operation, ListExchanges | ListSessionCalls | WaitSession)
 }
 
 /// The time that a router has spent on a request before it arrived. `None` if its latency is not this node's to count.
@@ -92,6 +98,11 @@ impl Admission {
     /// The sender of a request that needs a credential, if that can lose its validity during a stream.
     pub(crate) fn revocable(&self) -> Option<&Authenticated> {
         self.caller.as_ref().ok().filter(|caller| self.needs_token && caller.may_end())
+    }
+
+    /// On whose account the request and its response hold memory.
+    pub(crate) fn account(&self) -> Account {
+        Account(self.sender().cloned())
     }
 
     /// The tenant, if the token is valid.

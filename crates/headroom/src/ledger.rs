@@ -144,6 +144,11 @@ impl Ledger {
         is_granted
     }
 
+    pub(crate) fn overdraw(&mut self, of: Use, claim: &Claim<'_>) {
+        let now = self.tick();
+        self.accounts[of as usize].add(claim.tenant, claim.more, now);
+    }
+
     pub(crate) fn count_refusal(&mut self, of: Use) {
         self.accounts[of as usize].refusals += 1;
     }

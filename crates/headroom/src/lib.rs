@@ -8,7 +8,7 @@
 //! - **Invariant:** no use starves another. Each has an eighth to itself, and all share the other half.
 //! - **Invariant:** tenants take turns, and one that holds memory leaves some for those that hold none.
 //! - **Invariant:** a use always advances. If all its holders wait in [`Lease::grow`], the oldest exceeds the limit, as
-//!   does a lease that is alone. So a use exceeds its limit by at most one lease.
+//!   does a lease that is alone. So a use exceeds its limit by at most one lease, and by what is overdrawn.
 //! - The first [`FREE_BYTES`] of a lease do not count, and take no lock.
 //!
 //! Two rules keep callers from waiting in a circle. The holder of a lease gets more of the same use by growing it,

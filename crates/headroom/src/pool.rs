@@ -164,6 +164,13 @@ impl Lease {
         self.grow(bytes.saturating_sub(self.bytes)).await;
     }
 
+    /// Adds `more` bytes even if there is no room. For memory that is taken already, and that nobody can give up.
+    pub fn overdraw(&mut self, more: usize) {
+        let bytes = self.bytes.saturating_add(more);
+        self.take(bytes, Ledger::overdraw);
+        self.bytes = bytes;
+    }
+
     /// Returns what it holds beyond this size.
     pub fn shrink_to(&mut self, bytes: usize) {
         let bytes = bytes.min(self.bytes);

@@ -7,6 +7,8 @@ use axum::{
     http::{HeaderMap, HeaderValue, header},
     response::Response,
 };
+use edge::responses::Payer;
+use headroom::{Lease, Use};
 use ids::RegionId;
 use parking_lot::Mutex;
 use quick_cache::sync::Cache;
@@ -35,6 +37,28 @@ pub(crate) struct Caller {
     known_until: Mutex<Option<Instant>>,
     /// Held while a node is asked for them.
     pub(crate) asking: tokio::sync::Mutex<()>,
+}
+
+/// The name under which a caller holds memory. A router knows no tenants, so credentials take turns.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Account(u128);
+
+impl Account {
+    pub(crate) fn name(self) -> String {
+        format!("{:x}", self.0)
+    }
+}
+
+impl From<&Caller> for Account {
+    fn from(caller: &Caller) -> Self {
+        Self(caller.id)
+    }
+}
+
+impl Payer for Account {
+    fn lease(&self, of: Use) -> Lease {
+        headroom::pool(of).lease(&self.name())
+    }
 }
 
 impl Caller {

@@ -6,19 +6,20 @@ use api::{
     Operation,
     error::{self, ApiError},
     headers,
-    operations::{Placement, ServiceLevel},
+    operations::{Placement, Retry, ServiceLevel},
 };
 use axum::{
     http::{HeaderValue, request::Parts},
     response::{IntoResponse as _, Response},
 };
 use bytes::Bytes;
+use edge::responses;
 use tokio::time::Instant;
 use tonic::Status;
 
 use crate::{
     billing,
-    callers::Caller,
+    callers::{Account, Caller},
     changes,
     forward::{Outgoing, RETRY_TIMEOUT, has_code, is_unavailable},
     list, names,
@@ -32,6 +33,8 @@ use crate::{
 pub(crate) async fn answer(router: &Arc<Shared>, plan: Plan, parts: Parts, body: Bytes) -> Response {
     let (is_timed, began) = (plan.service_level == ServiceLevel::Timed, Instant::now());
     let (caller, transport) = (router.callers.get(&parts.headers), plan.transport);
+    let (is_read, may_have_value) =
+        (plan.retry == Retry::Read, transport == Transport::Http || plan.operation == Operation::ReadValue);
     let named =
         plan.subject.check_path(parts.uri.path()).and_then(|()| router.topology.named(&parts.headers));
     let answer = match named {
@@ -47,6 +50,12 @@ pub(crate) async fn answer(router: &Arc<Shared>, plan: Plan, parts: Parts, body:
     if let Some(failed) = failed.filter(|_| is_timed) {
         router.latency.record(began.elapsed(), failed);
     }
+    let answer = match answer {
+        Ok(response) if may_have_value && responses::may_be_large(&response) => {
+            Box::pin(responses::charge_stream(response, Account::from(&*caller), is_read)).await
+        }
+        answer => answer,
+    };
     let mut response = answer.unwrap_or_else(|error| match transport {
         Transport::Http => error.into_response(),
         Transport::SharedChannel | Transport::DedicatedChannel => Status::from(error).into_http(),

@@ -10,7 +10,7 @@ use axum::{
     response::Response,
 };
 use bytes::Bytes;
-use edge::upload::Messages;
+use edge::upload::{Messages, check_message_len};
 use futures_util::{
     FutureExt as _, StreamExt as _, TryStreamExt as _,
     future::{AbortHandle, Abortable, BoxFuture},
@@ -57,6 +57,10 @@ struct TaggedResult {
 }
 
 pub(crate) async fn serve(router: Arc<Shared>, request: Request) -> Response {
+    let admit = {
+        let (router, headers) = (Arc::clone(&router), request.headers().clone());
+        move |len| check_message_len(len).and_then(|()| Reservation::new(&router, &headers, len))
+    };
     let service = tower::service_fn(move |request: tonic::Request<Streaming<TaggedStart>>| {
         let (metadata, _, requests) = request.into_parts();
         let mut headers = metadata.into_headers();
@@ -82,7 +86,7 @@ pub(crate) async fn serve(router: Arc<Shared>, request: Request) -> Response {
     let mut server =
         tonic::server::Grpc::new(tonic_prost::ProstCodec::<TaggedResult, TaggedStart>::default())
             .max_decoding_message_size(sizes::LARGE_BODY_BYTES_MAX);
-    let request = request.map(|body| Messages::new(tonic::body::Body::new(body), Reservation::new));
+    let request = request.map(|body| Messages::new(tonic::body::Body::new(body), admit));
     server.streaming(service, request).await.map(Body::new)
 }
 
@@ -174,7 +178,7 @@ impl Starts {
         }
         let router = Arc::clone(&self.router);
         let call = async move {
-            let _reservation = Reservation::new(start.len())?;
+            let _reservation = Reservation::new(&router, &parts.headers, start.len())?;
             let (plan, body) =
                 offload(start.len(), move || (Plan::from_grpc(path, &start), grpc::frame(&start)));
             let response = dispatch::answer(&router, plan?, parts, body).await;

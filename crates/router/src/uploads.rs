@@ -1,12 +1,9 @@
 //! Large requests. A router keeps them until they are answered, so that it can repeat them, and limits their memory.
 
-use std::{
-    sync::atomic::{AtomicUsize, Ordering},
-    time::Duration,
-};
+use std::time::Duration;
 
 use api::{
-    ApiError, BODY_BYTES_MAX, Operation, error,
+    ApiError, BODY_BYTES_MAX, Operation,
     sizes::{self, LARGE_BODY_BYTES_MAX},
 };
 use axum::{
@@ -14,54 +11,37 @@ use axum::{
     http::{HeaderMap, Method},
 };
 use bytes::Bytes;
-use edge::upload::{PREFIX_LEN, Upload, declared_len, message_len};
+use edge::{
+    responses::{Payer as _, no_room},
+    upload::{PREFIX_LEN, Upload, declared_len, message_len},
+};
+use headroom::{FREE_BYTES, Lease, Use};
 
-use crate::{forward::Outgoing, grpc::is_call, state::Shared};
+use crate::{callers::Account, forward::Outgoing, grpc::is_call, state::Shared};
 
-/// Maximum memory for all large requests together.
-const TOTAL_BYTES_MAX: usize = 1 << 30;
-const RETRY_AFTER_MS: u64 = 500;
 /// A cheap request that every tenant may make in every region.
 const PROBE: &str = "/v1/workflows/code";
 
-/// What all large requests hold. Memory is a resource of the process.
-static TOTAL: AtomicUsize = AtomicUsize::new(0);
-
 /// Memory that counts until this is dropped.
 #[derive(Debug, Default)]
-pub(crate) struct Reservation(usize);
+pub(crate) struct Reservation(Option<Lease>);
 
 impl Reservation {
-    /// Reserves memory for a request of this size. An ordinary one needs none, so large ones cannot keep it out.
-    pub(crate) fn new(len: usize) -> Result<Self, ApiError> {
+    /// Reserves memory for a request of this size. A small one needs none, so large ones cannot keep it out.
+    pub(crate) fn new(router: &Shared, headers: &HeaderMap, len: usize) -> Result<Self, ApiError> {
         let mut reservation = Self::default();
-        reservation.grow(len)?;
+        reservation.grow_to(router, headers, len)?;
         Ok(reservation)
     }
 
-    fn grow(&mut self, len: usize) -> Result<(), ApiError> {
-        if len <= BODY_BYTES_MAX.max(self.0) {
+    fn grow_to(&mut self, router: &Shared, headers: &HeaderMap, len: usize) -> Result<(), ApiError> {
+        if len <= FREE_BYTES {
             return Ok(());
         }
-        let take = |total: usize| Some(total + len - self.0).filter(|total| *total <= TOTAL_BYTES_MAX);
-        if TOTAL.try_update(Ordering::Relaxed, Ordering::Relaxed, take).is_err() {
-            let detail = format!(
-                "the large requests that this router holds have reached their limit of {TOTAL_BYTES_MAX} bytes; \
-                 retry, with fewer at once"
-            );
-            let retry_after_ms = Some(RETRY_AFTER_MS);
-            return Err(ApiError { retry_after_ms, ..ApiError::new(error::OVERLOADED, detail) });
-        }
-        self.0 = len;
-        Ok(())
-    }
-}
-
-impl Drop for Reservation {
-    fn drop(&mut self) {
-        if self.0 > 0 {
-            TOTAL.fetch_sub(self.0, Ordering::Relaxed);
-        }
+        let lease =
+            self.0.get_or_insert_with(|| Account::from(&*router.callers.get(headers)).lease(Use::Requests));
+        let more = len.saturating_sub(lease.bytes());
+        if lease.try_grow(more) { Ok(()) } else { Err(no_room("requests that this router holds")) }
     }
 }
 
@@ -89,9 +69,7 @@ pub(crate) async fn receive(
         if expected.max(received) > BODY_BYTES_MAX && !std::mem::replace(&mut is_checked, true) {
             Box::pin(refuse_stranger(router, headers)).await?;
         }
-        if is_checked {
-            reservation.grow(copies * received)?;
-        }
+        reservation.grow_to(router, headers, copies * received)?;
     }
     Ok((upload.finish().into(), reservation))
 }
@@ -104,19 +82,5 @@ async fn refuse_stranger(router: &Shared, headers: &HeaderMap) -> Result<(), Api
     match router.send(&caller, region, &probe, Duration::ZERO).await {
         Ok(response) if response.status() == 401 => Err(ApiError::unauthenticated()),
         _ => Ok(()),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn large_requests_share_a_limit_that_small_ones_ignore() {
-        let all = Reservation::new(TOTAL_BYTES_MAX).unwrap();
-        assert!(Reservation::new(BODY_BYTES_MAX).is_ok());
-        assert_eq!(Reservation::new(BODY_BYTES_MAX + 1).unwrap_err().code, error::OVERLOADED);
-        drop(all);
-        assert!(Reservation::new(TOTAL_BYTES_MAX).is_ok());
     }
 }

@@ -11,18 +11,18 @@ use api::{ApiError, Result, error};
 use consensus::{Leadership, SessionWatch};
 use engine::values::Values;
 use ids::{SessionId, TraceContext};
-use machine::{Definition, SessionLimits, SessionRow};
+use machine::{Definition, SessionLimits, SessionRow, limits};
 use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::{
     sync::{RwLock, watch},
     time::{Instant, sleep, sleep_until},
 };
-use workflow::Exposure;
+use workflow::{Exposure, payload::Payload};
 
 use crate::{
     errors,
-    large_values::{OUTPUT, outline::unreadable, output, read_within},
+    large_values::{self, Chunks, OUTPUT, outline::unreadable, output, read_within},
     session_store::{SessionStore, owned},
     shards::Shards,
     starts::{Begin, Start, Starts},
@@ -35,6 +35,8 @@ use crate::{
 const ENDPOINT_LABEL: &str = "endpoint";
 /// How often a session is read although no event has arrived. Those in a snapshot wake nobody.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// An output exists as text, parsed, and in the form of its protocol, before and after that is serialized.
+const OUTPUT_COPIES: usize = 4;
 const DRAIN_POLL: Duration = Duration::from_millis(20);
 
 /// Starts and finds the sessions that requests wait for.
@@ -80,7 +82,7 @@ pub struct Attended {
     /// Whether dropping it cancels the session.
     cancels: bool,
     updates: SessionWatch,
-    _permit: WaitPermit,
+    permit: WaitPermit,
 }
 
 impl AttendedSessions {
@@ -90,7 +92,7 @@ impl AttendedSessions {
         self: &Arc<Self>,
         endpoint: Exposure,
         arrival: Arrival,
-        (workflow, input): (WorkflowRef, Value),
+        (workflow, input): (WorkflowRef, Payload),
     ) -> Result<Attended> {
         let Arrival { tenant, idempotency_key, mut labels, trace, is_outside_home_region, starter } = arrival;
         let (sessions, permit) = (Arc::clone(self), self.wait_limit.acquire(&tenant)?);
@@ -98,7 +100,7 @@ impl AttendedSessions {
         let cancels = idempotency_key.is_none();
         let start = Start {
             workflow,
-            input: input.into(),
+            input,
             id: None,
             idempotency_key,
             begin: Begin::default(),
@@ -121,7 +123,7 @@ impl AttendedSessions {
                 sessions.cancelable.lock().insert(id);
             }
             drop(is_finishing);
-            Ok(Attended { sessions, tenant, id, cancels, updates, _permit: permit })
+            Ok(Attended { sessions, tenant, id, cancels, updates, permit })
         });
         starting.await.map_err(|_| ApiError::stopping())?
     }
@@ -152,7 +154,7 @@ impl AttendedSessions {
         let updates = group.watch(id);
         self.shards.read(group).await?;
         let (sessions, tenant) = (Arc::clone(self), tenant.to_owned());
-        let attended = Attended { sessions, tenant, id, cancels: false, updates, _permit: permit };
+        let attended = Attended { sessions, tenant, id, cancels: false, updates, permit };
         let (row, _) = attended.read()?;
         let has_endpoint =
             row.labels.iter().any(|(key, value)| key == ENDPOINT_LABEL && value == endpoint.name());
@@ -194,22 +196,56 @@ impl Attended {
         self.cancels = false;
     }
 
-    /// The output of the session, which has completed.
-    pub fn output(&self, bytes_max: usize) -> Result<Value> {
+    /// The size of the output of the session, which has completed.
+    pub fn output_len(&self) -> Result<usize> {
+        large_values::output_len(self.sessions.shards.group_of(self.id)?, self.id)
+    }
+
+    /// Streams that output.
+    pub fn stream_output(&self) -> Result<Chunks> {
+        large_values::stream(self.sessions.shards.group_of(self.id)?, self.id, OUTPUT)
+    }
+
+    /// Looks at the text of that output, without keeping it.
+    pub async fn search_output<T: Send + 'static>(
+        &mut self,
+        search: impl FnOnce(&[u8]) -> T + Send + 'static,
+    ) -> Result<T> {
+        large_values::search_output(self.sessions.shards.group_of(self.id)?, &self.tenant, self.id, search)
+            .await
+    }
+
+    /// Waits until there is memory for a response with that output.
+    pub(crate) async fn make_room(&mut self) -> Result<()> {
+        let len = self.output_len()?.min(limits::LARGE_VALUE_BYTES_MAX);
+        self.permit.reserve(OUTPUT_COPIES * len).await;
+        Ok(())
+    }
+
+    /// The refusal of an output that does not fit into a response.
+    #[must_use]
+    pub fn too_large(&self) -> ApiError {
+        let path = output::path(self.id);
+        ApiError::new(error::TOO_LARGE, format!("the output is too large for this response; it is at {path}"))
+    }
+
+    /// The text of that output.
+    pub(crate) fn output_text(&self, bytes_max: usize) -> Result<Vec<u8>> {
         let ((_, definition), id) = (self.read()?, self.id);
         let rows = self.sessions.shards.group_of(id)?.latest();
         let text = read_within(&Values::new(&rows, id, &definition), OUTPUT, bytes_max);
         rows.check().map_err(errors::storage)?;
-        let text = text.map_err(unreadable)?.filter(|text| workflow::footprint::check(text).is_ok());
-        let output =
-            text.and_then(|text| offload::offload(text.len(), || serde_json::from_slice(&text).ok()));
-        output.ok_or_else(|| {
-            let path = output::path(id);
-            ApiError::new(
-                error::TOO_LARGE,
-                format!("the output is too large for this response; it is at {path}"),
-            )
-        })
+        text.map_err(unreadable)?.ok_or_else(|| self.too_large())
+    }
+
+    pub(crate) fn parse_output(&self, text: &[u8]) -> Result<Value> {
+        let parse = || workflow::footprint::check(text).ok().and_then(|_| serde_json::from_slice(text).ok());
+        offload::offload(text.len(), parse).ok_or_else(|| self.too_large())
+    }
+
+    /// The output of the session, which has completed.
+    pub fn output(&self, bytes_max: usize) -> Result<Value> {
+        self.parse_output(&self.output_text(bytes_max)?)
     }
 }
 

@@ -17,7 +17,7 @@ use serde_json::Value;
 
 use crate::{
     errors,
-    large_values::read_in_turn,
+    large_values::read_page_in_turn,
     names::Names,
     session_store::{SessionStore, prefetch_for},
     shards::Shards,
@@ -67,7 +67,7 @@ impl Conversations {
         let (group, row) = self.find(tenant, name).await?;
         let (group, row) = (group.clone(), row.ok_or_else(|| not_found(name))?);
         // An exchange may have megabytes.
-        let reading = read_in_turn(move || -> Result<Option<ExchangePage>> {
+        let reading = read_page_in_turn(tenant, row.bytes, move || -> Result<Option<ExchangePage>> {
             let view = group.view();
             if !group.is_hosted() {
                 let numbers = (query.from.max(1)..=row.exchanges).take(query.limit.min(PREFETCHED_MAX));

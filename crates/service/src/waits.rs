@@ -3,6 +3,7 @@
 use std::{collections::HashMap, sync::Arc};
 
 use api::error::{self, ApiError};
+use headroom::{FREE_BYTES, Lease, Use};
 use parking_lot::Mutex;
 
 /// Limits how many requests per tenant wait for events. Each occupies a stream and memory for as long as the
@@ -18,6 +19,26 @@ pub struct WaitLimit {
 pub struct WaitPermit {
     of_tenant: Arc<Mutex<HashMap<String, usize>>>,
     tenant: String,
+    /// The memory in which a large response is built.
+    memory: Option<Lease>,
+}
+
+impl WaitPermit {
+    /// Takes the memory for building the response, if there is room now.
+    pub(crate) fn try_reserve(&mut self, bytes: usize) -> bool {
+        if bytes > FREE_BYTES {
+            self.memory = headroom::pool(Use::Responses).try_reserve(&self.tenant, bytes);
+        }
+        bytes <= FREE_BYTES || self.memory.is_some()
+    }
+
+    /// Waits for that memory. The work of the request is done, so refusing it would make its client pay twice.
+    pub(crate) async fn reserve(&mut self, bytes: usize) {
+        if bytes > FREE_BYTES {
+            let new = || headroom::pool(Use::Responses).lease(&self.tenant);
+            self.memory.get_or_insert_with(new).grow_to(bytes).await;
+        }
+    }
 }
 
 impl WaitLimit {
@@ -48,7 +69,7 @@ impl WaitLimit {
             return Err(ApiError { retry_after_ms: Some(1_000), ..ApiError::new(error::OVERLOADED, detail) });
         }
         *count += 1;
-        Ok(WaitPermit { of_tenant: Arc::clone(&self.of_tenant), tenant: tenant.to_owned() })
+        Ok(WaitPermit { of_tenant: Arc::clone(&self.of_tenant), tenant: tenant.to_owned(), memory: None })
     }
 }
 

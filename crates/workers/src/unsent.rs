@@ -5,21 +5,17 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
+use headroom::{Lease, Use};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::Assignment;
 
 /// Maximum size of the large tasks that one worker has not been sent yet. A larger one counts as this much.
 pub(crate) const WORKER_BYTES_MAX: usize = 128 << 20;
-/// The same for all workers, together with the tasks that are being offered to other nodes.
-const NODE_BYTES_MAX: usize = 1 << 30;
-
-/// Memory is a resource of the process.
-static NODE: Semaphore = Semaphore::const_new(NODE_BYTES_MAX);
 
 /// Reserves the memory of a task at this node; `None` if there is no room.
-pub(crate) fn reserve(assignment: &Assignment) -> Option<SemaphorePermit<'static>> {
-    NODE.try_acquire_many(weight(assignment)).ok()
+pub(crate) fn reserve(assignment: &Assignment) -> Option<Lease> {
+    headroom::pool(Use::Responses).try_reserve(&assignment.queue.tenant, assignment.values_len())
 }
 
 fn weight(assignment: &Assignment) -> u32 {
@@ -33,7 +29,7 @@ pub(crate) struct Unsent(Arc<Semaphore>);
 /// The input of a task, with the room that the task takes.
 struct Counted {
     input: Bytes,
-    _permits: (OwnedSemaphorePermit, SemaphorePermit<'static>),
+    _permits: (OwnedSemaphorePermit, Lease),
 }
 
 impl AsRef<[u8]> for Counted {

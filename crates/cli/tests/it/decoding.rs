@@ -81,7 +81,7 @@ async fn many_large_requests_at_once_are_refused_and_small_ones_are_served() {
         large().await.filter(|response| response.status() == StatusCode::TOO_MANY_REQUESTS)?.text().await.ok()
     });
     let problem = refused.await.unwrap();
-    assert!(problem.contains("limit of 536870912 bytes of memory"), "{problem}");
+    assert!(problem.contains("have used up their share of the memory"), "{problem}");
     assert_eq!(node.post("/v1/sessions", &json!({"queue": "q"})).await.0, StatusCode::CREATED);
 
     drop(uploads);

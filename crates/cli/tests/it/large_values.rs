@@ -227,7 +227,7 @@ async fn stalled_readers(node: &Fixture, path: &str, accept: &str, count: usize)
 }
 
 /// A number in the status of the node's process.
-fn process_status(node: &Fixture, name: &str) -> usize {
+pub(crate) fn process_status(node: &Fixture, name: &str) -> usize {
     let status = std::fs::read_to_string(format!("/proc/{}/status", node.node.pid())).unwrap();
     let line = status.lines().find_map(|line| line.strip_prefix(name)).unwrap();
     line.split_whitespace().next().unwrap().parse().unwrap()

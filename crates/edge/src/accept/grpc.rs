@@ -8,6 +8,7 @@ use std::{
     time::Duration,
 };
 
+use axum::http::Extensions;
 use futures_util::{Stream, StreamExt as _};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
@@ -17,8 +18,10 @@ use tonic::transport::server::Connected;
 
 use super::{
     Socket,
+    activity::{Activity, InFlight},
     coalesce::Coalesce,
     gate::{ConnectionPermit, Gate},
+    tracked::TrackedIo,
 };
 
 /// Length of the HTTP/2 preface that every gRPC connection begins with.
@@ -43,7 +46,7 @@ pub fn gated<Io: Socket>(
 
 /// A gRPC connection that the gate has admitted.
 pub struct Gated<Io> {
-    io: Io,
+    io: TrackedIo<Io>,
     _permit: ConnectionPermit,
     /// Timeout for the preface. `None` once it has arrived.
     preface_timeout: Option<Pin<Box<Sleep>>>,
@@ -54,15 +57,31 @@ pub struct Gated<Io> {
 impl<Io> Gated<Io> {
     fn new(io: Io, permit: ConnectionPermit, preface_timeout: Duration) -> Self {
         let preface_timeout = Some(Box::pin(sleep(preface_timeout)));
+        let io = TrackedIo::new(io, Arc::new(Activity::new(permit.gate.limits)));
         Self { io, _permit: permit, preface_timeout, read: 0, coalesce: Coalesce::default() }
     }
 }
 
+/// What the calls on a [`Gated`] connection know about it.
+#[derive(Debug, Clone)]
+pub struct Peer<Info> {
+    info: Info,
+    activity: Arc<Activity>,
+}
+
+/// Counts a call on a `Gated<Io>` as in flight, and gives it what `Io` tells about its connection.
+pub fn begin_call<Io: Connected>(call: &mut Extensions) -> InFlight {
+    let peer = call.remove::<Peer<Io::ConnectInfo>>();
+    let Peer { info, activity } = peer.expect("tonic tells each call about its connection");
+    call.insert(info);
+    activity.begin()
+}
+
 impl<Io: Connected> Connected for Gated<Io> {
-    type ConnectInfo = Io::ConnectInfo;
+    type ConnectInfo = Peer<Io::ConnectInfo>;
 
     fn connect_info(&self) -> Self::ConnectInfo {
-        self.io.connect_info()
+        Peer { info: self.io.io.connect_info(), activity: Arc::clone(&self.io.activity) }
     }
 }
 

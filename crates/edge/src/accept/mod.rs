@@ -1,35 +1,30 @@
-//! Client connections: how many are allowed, and how long one may be idle.
+//! Client connections: how many are allowed, and how long one may be idle or leave a response unread.
 //!
 //! HTTP is served here because neither axum nor hyper closes a connection that sends half a request head, or none.
 //! gRPC is served by tonic; its connections pass through [`gated`].
 
+mod activity;
 mod body;
 mod coalesce;
 mod gate;
 mod grpc;
 mod headers;
+mod oversized;
+mod sending;
+#[cfg(test)]
+mod tests;
+mod tracked;
 
-use std::{
-    io,
-    net::SocketAddr,
-    pin::Pin,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, AtomicUsize, Ordering},
-    },
-    task::{Context, Poll, ready},
-    time::Duration,
-};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use api::Operation;
 use axum::{
     Router,
-    body::{Body, Bytes, HttpBody},
+    body::Body,
     extract::ConnectInfo,
     http::{Extensions, HeaderValue, Version, header},
     serve::Listener,
 };
-use http_body::{Frame, SizeHint};
 use hyper::{Request, Response, body::Incoming, service::service_fn};
 use hyper_util::{
     rt::{TokioExecutor, TokioIo, TokioTimer},
@@ -37,7 +32,7 @@ use hyper_util::{
 };
 use tls::{ClientCertificate, Remote};
 use tokio::{
-    io::{AsyncRead, AsyncWrite, ReadBuf},
+    io::{AsyncRead, AsyncWrite},
     net::TcpStream,
     sync::watch,
     time::{Instant, sleep, sleep_until, timeout},
@@ -45,10 +40,12 @@ use tokio::{
 use tokio_util::task::TaskTracker;
 use tower::ServiceExt as _;
 
-use self::gate::ConnectionPermit;
+use self::{activity::Activity, gate::ConnectionPermit, tracked::TrackedIo};
 pub use self::{
+    activity::InFlight,
     gate::{ConnectionLimits, Gate},
-    grpc::{Gated, gated},
+    grpc::{Gated, Peer, begin_call, gated},
+    sending::Sending,
 };
 
 /// Maximum concurrent streams per HTTP/2 connection, for HTTP and gRPC. Clients queue further calls silently. So this
@@ -162,7 +159,7 @@ async fn serve_connection<Io>(
     let (limits, is_proxy) = (permit.gate.limits, permit.gate.proxies.contains(from.ip()));
     let endpoints = Endpoints { client: from, local: io.local() };
     let (is_tls, certified) = (io.tls().is_some(), io.tls().filter(|of| of.certificate.is_some()).cloned());
-    let (activity, permit) = (Arc::new(Activity::new()), Arc::new(permit));
+    let (activity, permit) = (Arc::new(Activity::new(limits)), Arc::new(permit));
     let body_timeout = Duration::from_secs(limits.body_seconds);
     let service = {
         let (activity, permit, stopping) = (Arc::clone(&activity), Arc::clone(&permit), stopping.clone());
@@ -188,8 +185,8 @@ async fn serve_connection<Io>(
                 if is_last {
                     response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
                 }
-                Ok::<Response<TrackedBody>, std::convert::Infallible>(
-                    response.map(|body| TrackedBody { body, _in_flight: in_flight }),
+                Ok::<Response<Sending<Body>>, std::convert::Infallible>(
+                    response.map(|body| Sending::new(body, in_flight)),
                 )
             }
         })
@@ -197,12 +194,12 @@ async fn serve_connection<Io>(
     let mut builder = auto::Builder::new(TokioExecutor::new());
     builder.http1().timer(TokioTimer::new()).header_read_timeout(None);
     builder.http2().timer(TokioTimer::new()).max_concurrent_streams(STREAMS_MAX);
-    let io = TokioIo::new(TrackedIo { io, activity: Arc::clone(&activity) });
+    let io = TokioIo::new(TrackedIo::new(io, Arc::clone(&activity)));
     let served = builder.serve_connection(io, service);
     tokio::pin!(served);
     let timed_out = async {
         loop {
-            match activity.deadline(&limits) {
+            match activity.deadline() {
                 Some(deadline) if deadline <= Instant::now() => return,
                 Some(deadline) => sleep_until(deadline).await,
                 // A request is in flight. No head that follows it can time out sooner than this; an idle timeout
@@ -237,141 +234,4 @@ fn is_stream_of_tokens(request: &Request<Incoming>) -> bool {
     // The first check spares all other requests the search.
     path.ends_with("/stream")
         && Operation::from_http(request.method(), path) == Some(Operation::StreamSession)
-}
-
-/// Tracks whether a connection is idle, receives a request head, or has requests in flight.
-#[derive(Debug)]
-struct Activity {
-    started_at: Instant,
-    in_flight: AtomicUsize,
-    /// Milliseconds since `started_at` plus one, like `idle_since`. 0 while no request head is arriving.
-    head_since: AtomicU64,
-    idle_since: AtomicU64,
-}
-
-impl Activity {
-    fn new() -> Self {
-        Self {
-            started_at: Instant::now(),
-            in_flight: AtomicUsize::new(0),
-            head_since: AtomicU64::new(0),
-            idle_since: AtomicU64::new(1),
-        }
-    }
-
-    fn now(&self) -> u64 {
-        u64::try_from(self.started_at.elapsed().as_millis()).unwrap_or(u64::MAX - 1) + 1
-    }
-
-    fn begin(self: &Arc<Self>) -> InFlight {
-        self.in_flight.fetch_add(1, Ordering::Relaxed);
-        self.head_since.store(0, Ordering::Relaxed);
-        InFlight(Arc::clone(self))
-    }
-
-    fn received(&self) {
-        if self.in_flight.load(Ordering::Relaxed) == 0 && self.head_since.load(Ordering::Relaxed) == 0 {
-            self.head_since.store(self.now(), Ordering::Relaxed);
-        }
-    }
-
-    /// When the connection times out unless something happens. `None` while a request is in flight.
-    fn deadline(&self, limits: &ConnectionLimits) -> Option<Instant> {
-        if self.in_flight.load(Ordering::Relaxed) > 0 {
-            return None;
-        }
-        let (since, seconds) = match self.head_since.load(Ordering::Relaxed) {
-            0 => (self.idle_since.load(Ordering::Relaxed), limits.idle_seconds),
-            since => (since, limits.head_seconds),
-        };
-        Some(self.started_at + Duration::from_millis(since) + Duration::from_secs(seconds))
-    }
-}
-
-/// Marks a request as in flight until its response is written.
-#[derive(Debug)]
-struct InFlight(Arc<Activity>);
-
-impl Drop for InFlight {
-    fn drop(&mut self) {
-        self.0.idle_since.store(self.0.now(), Ordering::Relaxed);
-        self.0.in_flight.fetch_sub(1, Ordering::Relaxed);
-    }
-}
-
-/// Response body that keeps its request in flight until it is dropped.
-struct TrackedBody {
-    body: Body,
-    _in_flight: InFlight,
-}
-
-impl HttpBody for TrackedBody {
-    type Data = Bytes;
-    type Error = axum::Error;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
-        Pin::new(&mut self.body).poll_frame(context)
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
-    }
-}
-
-/// A stream that reports incoming bytes to its [`Activity`].
-struct TrackedIo<Io> {
-    io: Io,
-    activity: Arc<Activity>,
-}
-
-impl<Io: AsyncRead + Unpin> AsyncRead for TrackedIo<Io> {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        let before = buffer.filled().len();
-        let read = ready!(Pin::new(&mut self.io).poll_read(context, buffer));
-        if buffer.filled().len() > before {
-            self.activity.received();
-        }
-        Poll::Ready(read)
-    }
-}
-
-impl<Io: AsyncWrite + Unpin> AsyncWrite for TrackedIo<Io> {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.io).poll_write(context, bytes)
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.io).poll_flush(context)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.io).poll_shutdown(context)
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        buffers: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.io).poll_write_vectored(context, buffers)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.io.is_write_vectored()
-    }
 }

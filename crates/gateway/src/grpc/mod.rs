@@ -20,7 +20,7 @@ use std::{
 
 use api::{ApiError, sessions::parse_id};
 use auth::Principal;
-use edge::accept;
+use edge::accept::{self, Gated};
 use futures_util::Stream;
 use ids::SessionId;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -45,14 +45,15 @@ type HttpResponse = axum::http::Response<Body>;
 pub async fn serve<Io: AsyncRead + AsyncWrite + Connected + Unpin + Send + 'static>(
     gateway: Arc<Gateway>,
     http: axum::Router,
-    incoming: impl Stream<Item = io::Result<Io>>,
+    incoming: impl Stream<Item = io::Result<Gated<Io>>>,
     stopped: impl Future<Output = ()>,
 ) -> Result<(), String> {
     let services = Arc::new(Services::new(&gateway, http)?);
     // Not a middleware of axum, which would box every call twice more.
-    let service = service_fn(move |request| {
-        let services = Arc::clone(&services);
-        Box::pin(async move { Ok::<_, Infallible>(services.call(request).await) })
+    let service = service_fn(move |mut request: HttpRequest| {
+        let (services, in_flight) =
+            (Arc::clone(&services), accept::begin_call::<Io>(request.extensions_mut()));
+        Box::pin(async move { Ok::<_, Infallible>(services.call(request, in_flight).await) })
     });
     let server = tonic::transport::Server::builder()
         .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))

@@ -9,9 +9,13 @@ use std::{
 use api::{ApiError, Operation, sizes};
 use axum::{
     body::Bytes,
-    http::{Extensions, HeaderMap},
+    http::{Extensions, HeaderMap, Response},
 };
-use edge::upload::Messages;
+use edge::{
+    accept::{InFlight, Sending},
+    responses::{self, Charged},
+    upload::{Messages, Pauses, check_message_len},
+};
 use http_body::Frame;
 use proto::api::{
     DESCRIPTORS, memory_service_server::MemoryServiceServer, schedule_service_server::ScheduleServiceServer,
@@ -22,14 +26,14 @@ use tonic_health::{ServingStatus, server::HealthReporter};
 use tower::ServiceExt as _;
 
 use super::{
-    HttpRequest, HttpResponse, Service,
+    HttpRequest, Service,
     measure::{MeasuredCall, SESSIONS},
 };
 use crate::{
     audit::{Protocol, Trail},
     caller::{Ending, WhileValid, authenticate},
-    decoding::{self, Metered},
-    pipeline::Admission,
+    decoding::{self, Account, Metered},
+    pipeline::{Admission, is_refusable},
     state::Gateway,
 };
 
@@ -74,7 +78,11 @@ impl Services {
 
     /// Admits a call before its message is buffered, runs it and measures it. The services for other clusters have no
     /// rows, and check their tokens themselves.
-    pub(super) async fn call(&self, mut request: HttpRequest) -> HttpResponse {
+    pub(super) async fn call(
+        &self,
+        mut request: HttpRequest,
+        in_flight: InFlight,
+    ) -> Response<Sending<Charged<Body, Account>>> {
         let gateway = &self.gateway;
         let operation = Operation::from_grpc(request.uri().path());
         let rpc = operation.and_then(Operation::grpc);
@@ -101,23 +109,25 @@ impl Services {
             request.extensions_mut().insert(self.http.clone());
         }
         let carries_value = operation.is_some_and(sizes::carries_value);
-        if operation == Some(Operation::StartSessions) {
-            request = request.map(|body| Body::new(Messages::new(body, decoding::reserve)));
-        } else if carries_value {
-            // The decoded copy of a large value is charged when it is checked.
-            let metered = |body: Body| Metered::new(body, 2, Status::from).with_large_value();
-            request = request.map(|body| Body::new(Messages::new(metered(body), |_| Ok(()))));
-        } else if rpc.is_some() {
-            // A message exists in the buffer of its call, and decoded.
-            request = request.map(|body| Body::new(Metered::new(body, 2, Status::from)));
-        }
+        let (account, pause_max) =
+            (admission.account(), Duration::from_secs(in_flight.limits().body_seconds));
+        let request = request.map(|body| receive(body, operation, &account, pause_max));
+        let (admitted, held) = match admitted {
+            Ok(()) if operation == Some(Operation::ReadValue) => {
+                match Box::pin(responses::reserve_stream(&account, true)).await {
+                    Ok(held) => (Ok(()), Some(held)),
+                    Err(refusal) => (Err(refusal), None),
+                }
+            }
+            admitted => (admitted, None),
+        };
         let Ok(mut response) = match admitted {
             Err(refusal) => Ok(Status::from(refusal).into_http()),
             Ok(()) if rpc.is_some_and(|rpc| rpc.service == SESSIONS) => {
                 let sessions = if carries_value { &self.large_sessions } else { &self.sessions };
-                decoding::scope(sessions.clone().oneshot(request)).await
+                decoding::scope(account.clone(), sessions.clone().oneshot(request)).await
             }
-            Ok(()) => Box::pin(decoding::scope(self.others.clone().oneshot(request))).await,
+            Ok(()) => Box::pin(decoding::scope(account.clone(), self.others.clone().oneshot(request))).await,
         };
         if let Some(caller) = streaming {
             response = response
@@ -130,8 +140,42 @@ impl Services {
         if let Some(measured) = measured {
             measured.end(&response);
         }
-        response
+        response.map(|body| match operation {
+            Some(operation) if is_single_read(operation) => {
+                Sending::new(Charged::grpc_read(body, account), in_flight)
+            }
+            Some(_) => Sending::new(Charged::new(body, account, held), in_flight),
+            None => Sending::unlimited(Charged::new(body, account, None), in_flight),
+        })
     }
+}
+
+/// Limits the pauses of a request, and charges it for its messages.
+fn receive(body: Body, operation: Option<Operation>, account: &Account, pause_max: Duration) -> Body {
+    let is_stream = matches!(operation, None | Some(Operation::StartSessions | Operation::Work));
+    let pauses = Pauses { max: pause_max, is_stream };
+    match operation {
+        None => Body::new(Messages::new(body, Ok).within(pauses)),
+        Some(Operation::StartSessions) => {
+            let account = account.clone();
+            let admit = move |len| check_message_len(len).and_then(|()| decoding::reserve(&account, len));
+            Body::new(Messages::new(body, admit).within(pauses))
+        }
+        Some(operation) if sizes::carries_value(operation) => {
+            // The decoded copy of a large value is charged when it is checked.
+            let metered = Metered::new(body, 2, Status::from).with_large_value();
+            Body::new(Messages::new(metered, check_message_len).within(pauses))
+        }
+        // A message exists in the buffer of its call, and decoded.
+        Some(_) => Body::new(Messages::new(Metered::new(body, 2, Status::from), Ok).within(pauses)),
+    }
+}
+
+/// Whether a call has a single response, which may be refused.
+fn is_single_read(operation: Operation) -> bool {
+    !is_stream(operation)
+        && operation != Operation::ReadValue
+        && operation.grpc().is_some_and(|rpc| is_refusable(operation, rpc.policy))
 }
 
 /// Whether a call lasts for as long as its client likes.

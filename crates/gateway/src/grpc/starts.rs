@@ -252,7 +252,8 @@ impl Caller {
                 }
             }
         };
-        let started = Box::pin(decoding::scope(started));
+        let started =
+            Box::pin(decoding::scope(decoding::Account(Some(Arc::clone(&self.principal))), started));
         let Ok(started) = Abortable::new(started, abort).await else {
             let message = "the client abandoned the start".to_owned();
             let error = StartError { status: Code::Cancelled.into(), message, ..StartError::default() };

@@ -10,7 +10,9 @@ use std::{
 use ::api::error::{self, ApiError};
 use auth::Principal;
 use consensus::{Group, Node};
+use edge::inbox::{Inbox, Memory};
 use futures_util::{Stream, StreamExt as _, stream};
+use headroom::Use;
 use machine::{MACHINE_VERSION, Read as _, limits};
 use offload::offload;
 use prost::Message as _;
@@ -20,7 +22,7 @@ use proto::{
         worker_service_server::WorkerService,
     },
     batches,
-    pieces::{self, Joiner, PIECE_BYTES_MAX},
+    pieces::{self, PIECE_BYTES_MAX},
 };
 use tokio::{
     sync::mpsc,
@@ -89,7 +91,7 @@ impl WorkerService for Service {
         let old_worker = (!takes_large).then(|| Arc::downgrade(&connection));
         tokio::spawn(listen(
             incoming,
-            Sender { connection, capacity, caller },
+            Sender { connection, capacity, caller: Arc::clone(&caller) },
             alive,
             self.gateway.stopping.clone(),
         ));
@@ -103,7 +105,7 @@ impl WorkerService for Service {
             endpoints,
             refresh: interval_at(Instant::now() + ENDPOINTS_INTERVAL, ENDPOINTS_INTERVAL),
         };
-        Ok(Response::new(Box::pin(outgoing.into_stream(welcome))))
+        Ok(Response::new(Box::pin(outgoing.into_stream(welcome, caller))))
     }
 }
 
@@ -163,22 +165,21 @@ fn parse(id: &str, node: &Node) -> Result<TaskId, ApiError> {
 
 /// Reads a worker's messages until it disconnects or the node stops.
 async fn listen(
-    mut incoming: Streaming<FromWorker>,
+    incoming: Streaming<FromWorker>,
     sender: Sender,
     _alive: mpsc::Sender<()>,
     mut stopping: tokio::sync::watch::Receiver<bool>,
 ) {
     // Outside the loop, so that it does not register again for every message.
     let mut stopped = pin!(async { drop(stopping.wait_for(|stopping| *stopping).await) });
-    let mut joiner = Joiner::default();
+    let mut inbox = Inbox::new(incoming, headroom::pool(Use::Requests), &sender.caller.tenant);
     loop {
         let message = tokio::select! {
-            message = incoming.message() => message,
+            message = inbox.next() => message,
             () = &mut stopped => return,
         };
-        let Ok(Some(message)) = message else { return };
-        let Ok(message) = offload(joiner.received(), || joiner.join(message)) else { return };
-        if batches::from_worker(message).try_for_each(|message| sender.handle(message)).is_none() {
+        let Ok(Some((message, memory))) = message else { return };
+        if batches::from_worker(message).try_for_each(|message| sender.handle(message, &memory)).is_none() {
             return;
         }
     }
@@ -194,7 +195,7 @@ struct Sender {
 
 impl Sender {
     /// Returns `None` if the message is malformed, which ends the connection.
-    fn handle(&self, message: Option<from_worker::Message>) -> Option<()> {
+    fn handle(&self, message: Option<from_worker::Message>, memory: &Memory) -> Option<()> {
         let connection = &self.connection;
         match message {
             Some(from_worker::Message::Outcome(outcome)) => {
@@ -218,6 +219,9 @@ impl Sender {
                         permanent: true,
                     },
                 };
+                if let Some(memory) = memory {
+                    connection.hold(id, Arc::clone(memory));
+                }
                 connection.finished(id, result);
             }
             Some(from_worker::Message::Progress(progress)) => {
@@ -232,7 +236,7 @@ impl Sender {
             }
             Some(from_worker::Message::Save(save)) => {
                 let id = save.task.parse().ok()?;
-                connection.save(id, save);
+                connection.save(id, save, memory.clone());
             }
             Some(from_worker::Message::Fetch(fetch)) => {
                 let id = fetch.task.parse().ok()?;
@@ -287,7 +291,11 @@ struct Outgoing {
 }
 
 impl Outgoing {
-    fn into_stream(self, welcome: api::Welcome) -> impl Stream<Item = Result<api::ToWorker, Status>> {
+    fn into_stream(
+        self,
+        welcome: api::Welcome,
+        caller: Arc<Principal>,
+    ) -> impl Stream<Item = Result<api::ToWorker, Status>> {
         let whole_max = if self.old_worker.is_some() { usize::MAX } else { PIECE_BYTES_MAX };
         let groups = stream::unfold(self, |mut outgoing| async move {
             Some((batches::to_worker(outgoing.next().await?, outgoing.takes_batches), outgoing))
@@ -295,7 +303,16 @@ impl Outgoing {
         let welcome = api::ToWorker { message: Some(Message::Welcome(welcome)) };
         let messages = stream::iter([welcome]).chain(groups.flat_map(stream::iter));
         let split = move |message: api::ToWorker| {
-            stream::iter(offload(message.encoded_len(), || pieces::split(message, whole_max)))
+            let len = message.encoded_len();
+            // A large task has had room until it became a message, which stays until its last piece is sent.
+            let memory = (len > whole_max).then(|| {
+                let mut memory = headroom::pool(Use::Responses).lease(&caller.tenant);
+                memory.overdraw(len);
+                memory
+            });
+            stream::iter(offload(len, || pieces::split(message, whole_max))).inspect(move |_| {
+                let _held = &memory;
+            })
         };
         messages.flat_map(split).map(Ok)
     }

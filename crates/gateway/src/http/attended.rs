@@ -39,7 +39,7 @@ pub(super) fn event_stream(texts: impl Stream<Item = String> + Send + 'static) -
 
 /// Escapes the line breaks of Unicode that JSON allows in a string. Clients that use Python's `splitlines` end a line
 /// there.
-fn in_one_line(json: String) -> String {
+pub(super) fn in_one_line(json: String) -> String {
     ['\u{85}', '\u{2028}', '\u{2029}'].into_iter().fold(json, |json, line_break| {
         match json.contains(line_break) {
             true => json.replace(line_break, &format!("\\u{:04x}", u32::from(line_break))),

@@ -13,7 +13,7 @@ use axum::{
     http::{HeaderMap, HeaderValue, StatusCode, header},
     response::{IntoResponse as _, Response},
 };
-use futures_util::{StreamExt as _, stream};
+use futures_util::{Stream, StreamExt as _, stream};
 use ids::{Seq, SessionId};
 use service::large_values::{Chunks, Rendered, linked_event};
 use tokio::time::timeout;
@@ -65,26 +65,35 @@ pub(super) async fn events(
     // An empty id makes a browser forget the last one.
     let reset =
         from.is_none().then(|| message("", "reset", Rendered::Whole(br#"{"type":"reset"}"#.to_vec())));
-    let messages = stream::unfold(Box::pin(stream::iter(reset).chain(events)), |mut messages| async move {
+    Ok(respond(stream::iter(reset).chain(events)))
+}
+
+/// A response with server-sent events.
+pub(super) fn respond(messages: impl Stream<Item = Chunks> + Send + 'static) -> Response {
+    let messages = stream::unfold(Box::pin(messages), |mut messages| async move {
         let next = timeout(KEEP_ALIVE, messages.next()).await;
         next.unwrap_or_else(|_| Some(piece(b":\n\n".to_vec()))).map(|next| (next, messages))
     });
     // After an error the stream just ends. The client drops an unfinished event, and resumes.
     let pieces = messages.flatten().take_while(|piece| ready(piece.is_ok()));
     let headers = [(header::CONTENT_TYPE, "text/event-stream"), (header::CACHE_CONTROL, "no-cache")];
-    Ok((UNBUFFERED, headers, Body::from_stream(pieces)).into_response())
+    (UNBUFFERED, headers, Body::from_stream(pieces)).into_response()
 }
 
 /// A server-sent event. One of axum would hold all of a large value for as long as its client takes to read it.
 fn message(id: &str, kind: &str, data: Rendered) -> Chunks {
-    let head = format!("id: {id}\nevent: {kind}\ndata: ").into_bytes();
+    with_data(format!("id: {id}\nevent: {kind}\ndata: ").into_bytes(), data)
+}
+
+/// Completes an event whose `head` ends with the name of its field `data`.
+pub(super) fn with_data(head: Vec<u8>, data: Rendered) -> Chunks {
     match data {
         Rendered::Whole(text) => piece([&head[..], &text[..], &b"\n\n"[..]].concat()),
         Rendered::Streamed(chunks) => piece(head).chain(chunks).chain(piece(b"\n\n".to_vec())).boxed(),
     }
 }
 
-fn piece(bytes: Vec<u8>) -> Chunks {
+pub(super) fn piece(bytes: Vec<u8>) -> Chunks {
     stream::iter([Ok(bytes)]).boxed()
 }
 

@@ -48,10 +48,21 @@ pub(super) async fn receive(request: Request, is_batch: bool) -> Result<Request,
 
 /// A response about a session, with its large values.
 pub(super) fn whole(gateway: &Gateway, id: SessionId, body: &impl Serialize) -> Result<Response, ApiError> {
-    Ok(match gateway.sessions.large_values.render(id, body)? {
+    gateway.sessions.large_values.render(id, body).map(json)
+}
+
+pub(super) fn json(text: Rendered) -> Response {
+    match text {
         Rendered::Whole(text) => (JSON, text).into_response(),
         Rendered::Streamed(chunks) => streamed(chunks),
-    })
+    }
+}
+
+/// Charges the request for parsing a text. While it arrived, that was done only for the size of an ordinary body.
+pub(super) fn charge_parsing(text: &[u8]) -> Result<(), ApiError> {
+    // One beyond the limit is refused instead.
+    let parsed = (text.len() > BODY_BYTES_MAX).then(|| workflow::footprint::check(text).ok()).flatten();
+    decoding::charge(parsed.unwrap_or(0))
 }
 
 pub(super) fn streamed(chunks: Chunks) -> Response {

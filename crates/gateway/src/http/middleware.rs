@@ -13,7 +13,7 @@ use axum::{
     middleware::Next,
     response::{IntoResponse as _, Response},
 };
-use edge::Endpoints;
+use edge::{Endpoints, responses};
 use ids::SessionId;
 use telemetry::{metrics::RequestLabels, traces::client_context};
 use tokio::time::Instant;
@@ -23,7 +23,7 @@ use crate::{
     audit::{Protocol, Trail},
     caller::{Ending, WhileValid, authenticate},
     decoding::{self, Metered},
-    pipeline::{Admission, TracedSession, Waited, latency, routed_latency},
+    pipeline::{Admission, TracedSession, Waited, is_refusable, latency, routed_latency},
     state::Gateway,
 };
 
@@ -57,10 +57,16 @@ pub(super) async fn admit_and_measure(
         Some(trail) if admitted.is_ok() => trail.begin_with_body(&mut request).await,
         _ => admitted,
     };
-    let response = match admitted {
-        Ok(()) => decoding::scope(run_metered(next, request, operation)).await,
+    let mut response = match admitted {
+        Ok(()) => decoding::scope(admission.account(), run_metered(next, request, operation)).await,
         Err(refusal) => refusal.into_response(),
     };
+    if responses::may_be_large(&response) {
+        let is_read =
+            operation.zip(policy).is_some_and(|(operation, policy)| is_refusable(operation, policy));
+        let charged = Box::pin(responses::charge(response, admission.account(), is_read)).await;
+        response = charged.unwrap_or_else(|refusal| refusal.into_response());
+    }
     let mut response = edge::problem::for_path(uri.path(), response);
     admission.add_headers(response.headers_mut());
     if let Some(trail) = &mut trail {

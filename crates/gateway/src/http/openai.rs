@@ -2,12 +2,16 @@
 
 use std::{future::ready, sync::Arc};
 
-use api::openai::{Error, Object};
+use api::{
+    ApiError,
+    openai::{Error, Object},
+};
 use axum::{
     extract::{Path, State},
     http::{HeaderMap, HeaderValue, header},
     response::{IntoResponse as _, Response},
 };
+use edge::{LargeFields, parse_apart};
 use futures_util::{StreamExt as _, stream};
 use ids::{SessionId, TraceContext};
 use offload::offload;
@@ -17,7 +21,7 @@ use service::openai::Chat;
 use super::{
     Body, Caller, Json, Tenant,
     attended::{arrival, event_stream},
-    parse,
+    large, parse,
 };
 use crate::{
     decoding,
@@ -33,7 +37,7 @@ pub(super) async fn chat(
     headers: HeaderMap,
     body: Body,
 ) -> Reply {
-    let (arrival, (body, len)) = (arrival(&gateway, &caller, &headers)?, object(body)?);
+    let (arrival, (body, len)) = (arrival(&gateway, &caller, &headers)?, object_with_large_fields(body)?);
     let trace = arrival.trace;
     let chat = gateway.sessions.openai.chat(arrival, body, len).await?;
     decoding::release();
@@ -97,8 +101,21 @@ pub(super) async fn model(
 
 /// A body, and the size of its text.
 fn object(body: Body) -> Reply<(Object, usize)> {
-    let len = body.as_ref().map_or(0, |body| body.len());
-    Ok((offload(len, || parse(body))?, len))
+    let body = body.map_err(ApiError::from)?;
+    let len = body.len();
+    Ok((offload(len, || large::charge_parsing(&body).and_then(|()| parse(Ok(body.clone()))))?, len))
+}
+
+/// Like [`object`]. Of a body that would take too much memory, the large fields are returned as texts.
+fn object_with_large_fields(body: Body) -> Reply<((Object, LargeFields), usize)> {
+    let body = body.map_err(ApiError::from)?;
+    let len = body.len();
+    if offload(len, || workflow::footprint::check(&body).is_ok()) {
+        return object(Ok(body)).map(|(fields, len)| ((fields, LargeFields::new()), len));
+    }
+    // They are copied into the input.
+    decoding::charge(len)?;
+    Ok((offload(len, || parse_apart(&body))?, len))
 }
 
 /// Names the session in the header that OpenAI's clients keep of every response, also of an error.

@@ -24,7 +24,7 @@ use ids::TRACE_LABEL;
 use machine::limits;
 use serde_json::Value;
 use service::{
-    large_values::{INLINE_BYTES_MAX, Output, link_session, output_placeholder},
+    large_values::{INLINE_BYTES_MAX, Output, Rendered, link_session, output_placeholder},
     reads::Filter,
     starts::{BeginFields, Start},
 };
@@ -251,7 +251,10 @@ pub(super) async fn file(
     Tenant(tenant): Tenant,
     Path((id, path)): Path<(String, String)>,
 ) -> Reply {
-    let content = gateway.sessions.reads.file(&tenant, parse_id(&id)?, &path).await?;
+    let content = match gateway.sessions.reads.file(&tenant, parse_id(&id)?, &path).await? {
+        Rendered::Whole(text) => axum::body::Body::from(text),
+        Rendered::Streamed(chunks) => axum::body::Body::from_stream(chunks),
+    };
     Ok(([(header::CONTENT_TYPE, "text/plain; charset=utf-8")], content).into_response())
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::{HashMap, VecDeque};
 
+use edge::inbox::Memory;
 use ids::RegionId;
 use proto::api::{Outcome, Task, from_worker::Message};
 
@@ -20,6 +21,8 @@ pub(super) struct Ledger {
 struct Held {
     region: RegionId,
     phase: Phase,
+    /// That of its latest message: a task or a page until it is passed on, a result until it is confirmed.
+    memory: Memory,
 }
 
 enum Phase {
@@ -44,12 +47,12 @@ impl Ledger {
         let (unfinished, all) = self.counts.entry(region).or_default();
         *unfinished += u32::from(!matches!(phase, Phase::Finished(_)));
         *all += 1;
-        self.tasks.insert(id, Held { region, phase });
+        self.tasks.insert(id, Held { region, phase, memory: None });
     }
 
     /// Forgets a task. Returns whether the worker may know it.
     pub(super) fn remove(&mut self, id: &str) -> bool {
-        let Some(Held { region, phase }) = self.tasks.remove(id) else { return true };
+        let Some(Held { region, phase, .. }) = self.tasks.remove(id) else { return true };
         self.running -= u32::from(matches!(phase, Phase::Running(_)));
         let (unfinished, all) = self.counts.entry(region).or_default();
         *unfinished -= u32::from(!matches!(phase, Phase::Finished(_)));
@@ -96,6 +99,11 @@ impl Ledger {
         if let Some(Held { phase: Phase::Running(unanswered), .. }) = self.tasks.get_mut(id) {
             *unanswered = request;
         }
+    }
+
+    /// Keeps the memory of a task's latest message. Returns that of the one before.
+    pub(super) fn hold(&mut self, id: &str, memory: Memory) -> Memory {
+        std::mem::replace(&mut self.tasks.get_mut(id)?.memory, memory)
     }
 
     pub(super) fn region(&self, id: &str) -> Option<RegionId> {

@@ -3,19 +3,25 @@
 use std::{convert::Infallible, sync::Arc};
 
 use axum::http::header;
+use edge::inbox::{Inbox, Memory};
 use futures_util::{StreamExt as _, stream};
+use headroom::Use;
 use ids::RegionId;
 use offload::offload;
 use prost::Message as _;
 use proto::{
     api::{FromWorker, from_worker, to_worker, worker_service_client::WorkerServiceClient},
-    pieces::{self, Joiner, WHOLE_BYTES_MAX},
+    pieces::{self, WHOLE_BYTES_MAX},
 };
 use tokio::{sync::mpsc, task::AbortHandle};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Status, metadata::MetadataMap};
 
-use crate::{callers::Caller, regions::Region, state::Shared};
+use crate::{
+    callers::{Account, Caller},
+    regions::Region,
+    state::Shared,
+};
 
 /// What a link has received. An error is the last event.
 pub(super) struct Event {
@@ -23,6 +29,7 @@ pub(super) struct Event {
     /// Tells the link from earlier ones to the same region.
     pub(super) link: u64,
     pub(super) message: Result<to_worker::Message, Status>,
+    pub(super) memory: Memory,
 }
 
 /// A stream to a node. Dropping it disconnects.
@@ -56,19 +63,18 @@ impl Link {
         let mut headers = headers.collect();
         crate::detour::address(&mut headers, way, router.clients.key.as_ref());
         *request.metadata_mut() = MetadataMap::from_headers(headers);
-        let region = Arc::clone(region);
+        let (region, account) = (Arc::clone(region), Account::from(caller).name());
         let task = tokio::spawn(async move {
-            let event = |message| Event { region: region.number, link: id, message };
+            let event = |message, memory| Event { region: region.number, link: id, message, memory };
             let receive = async {
                 let mut client = WorkerServiceClient::new(channel.map_err(Status::unavailable)?);
-                let mut incoming = client.work(request).await?.into_inner();
-                let mut joiner = Joiner::default();
-                while let Some(received) = incoming.message().await? {
-                    let received = offload(joiner.received(), || joiner.join(received))?;
+                let incoming = client.work(request).await?.into_inner();
+                let mut inbox = Inbox::new(incoming, headroom::pool(Use::Responses), &account);
+                while let Some((received, memory)) = inbox.next().await? {
                     match received.message {
                         Some(to_worker::Message::Leave(_)) => region.avoid(node),
                         Some(message) => {
-                            let _ = events.send(event(Ok(message))).await;
+                            let _ = events.send(event(Ok(message), memory)).await;
                             continue;
                         }
                         None => continue,
@@ -81,7 +87,7 @@ impl Link {
                 Err(status) = receive => status,
                 () = region.lost(node) => Status::unavailable("the node is lost or replaced"),
             };
-            let _ = events.send(event(Err(status))).await;
+            let _ = events.send(event(Err(status), None)).await;
         });
         Self { id, capacity: 0, is_leaving: false, sender, task: task.abort_handle() }
     }

@@ -9,10 +9,12 @@ mod link;
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use api::ApiError;
+use edge::inbox::{Inbox, Memory};
 use futures_util::{
     StreamExt as _,
     stream::{self, BoxStream},
 };
+use headroom::Use;
 use ids::{RegionId, SessionId};
 use offload::offload;
 use prost::Message as _;
@@ -22,7 +24,7 @@ use proto::{
         worker_service_server::WorkerService,
     },
     batches,
-    pieces::{self, Joiner, PIECE_BYTES_MAX},
+    pieces::{self, PIECE_BYTES_MAX},
 };
 use tokio::{
     sync::mpsc,
@@ -35,7 +37,13 @@ use self::{
     ledger::Ledger,
     link::{Event, Link},
 };
-use crate::{callers::Caller, changes, forward::RETRY_TIMEOUT, regions::Region, state::Shared};
+use crate::{
+    callers::{Account, Caller},
+    changes,
+    forward::RETRY_TIMEOUT,
+    regions::Region,
+    state::Shared,
+};
 
 /// How often the links are compared with the owners of the regions.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
@@ -82,7 +90,13 @@ impl WorkerService for Workers {
             stream::iter(offload(message.encoded_len(), || pieces::split(message, whole_max)))
         };
         let groups = ReceiverStream::new(outgoing).ready_chunks(if takes_batches { BATCH_MAX } else { 1 });
-        let messages = groups.flat_map(move |group| stream::iter(batches::to_worker(group, takes_batches)));
+        let messages = groups.flat_map(move |group: Vec<(to_worker::Message, Memory)>| {
+            let (group, memory): (Vec<_>, Vec<_>) = group.into_iter().unzip();
+            // The closure is dropped after the last piece has been sent.
+            stream::iter(batches::to_worker(group, takes_batches)).inspect(move |_| {
+                let _held = &memory;
+            })
+        });
         Ok(Response::new(stream::iter([first]).chain(messages).flat_map(split).map(Ok).boxed()))
     }
 }
@@ -143,12 +157,14 @@ impl Relay {
     async fn run(
         mut self,
         lease_ms: u32,
-        mut incoming: Streaming<FromWorker>,
-        worker: mpsc::Sender<to_worker::Message>,
+        incoming: Streaming<FromWorker>,
+        worker: mpsc::Sender<(to_worker::Message, Memory)>,
     ) {
         let lease = Duration::from_millis(lease_ms.into());
         let (mut heard_at, mut stopping) = (Instant::now(), self.router.stopping.clone());
-        let mut joiner = Joiner::default();
+        // Not the memory of requests, which a router keeps while they wait for these results.
+        let mut inbox =
+            Inbox::new(incoming, headroom::pool(Use::Results), &Account::from(&*self.caller).name());
         loop {
             while !self.is_leaving
                 && let Some(task) = self.ledger.next()
@@ -157,17 +173,22 @@ impl Relay {
             }
             self.divide_capacity();
             for message in std::mem::take(&mut self.outbox) {
-                if worker.send_timeout(message, lease).await.is_err() {
+                let memory = match &message {
+                    to_worker::Message::Task(task) => self.ledger.hold(&task.id, None),
+                    to_worker::Message::Fetched(fetched) => self.ledger.hold(&fetched.task, None),
+                    _ => None,
+                };
+                if worker.send_timeout((message, memory), lease).await.is_err() {
                     return;
                 }
             }
             tokio::select! {
-                received = incoming.message() => {
-                    let Ok(Some(received)) = received else { return };
+                received = inbox.next() => {
+                    let Ok(Some((received, memory))) = received else { return };
                     heard_at = Instant::now();
-                    let len = joiner.received();
-                    let Ok(received) = offload(len, || joiner.join(received)) else { return };
-                    offload(len, || batches::from_worker(received).for_each(|message| self.handle_worker(message)));
+                    offload(memory.as_ref().map_or(0, |memory| memory.bytes()), || {
+                        batches::from_worker(received).for_each(|message| self.handle_worker(message, &memory));
+                    });
                 }
                 // The worker learns the reason of a refusal when it connects again.
                 Some(event) = self.events.1.recv() => if self.handle_node(event).is_err() { return },
@@ -178,7 +199,7 @@ impl Relay {
                     _ => self.follow_owners(),
                 },
                 _ = stopping.changed() => {
-                    let _ = worker.try_send(to_worker::Message::Leave(Leave {}));
+                    let _ = worker.try_send((to_worker::Message::Leave(Leave {}), None));
                     return;
                 }
             }
@@ -254,7 +275,7 @@ impl Relay {
         });
     }
 
-    fn handle_worker(&mut self, message: Option<from_worker::Message>) {
+    fn handle_worker(&mut self, message: Option<from_worker::Message>, memory: &Memory) {
         use from_worker::Message;
         let region = match &message {
             Some(Message::Progress(progress)) => self.ledger.region(&progress.task),
@@ -287,28 +308,43 @@ impl Relay {
                 return self.links.retain(|_, link| link.send(Message::Heartbeat(proto::api::Heartbeat {})));
             }
         };
+        if let Some(
+            Message::Save(proto::api::Save { task, .. }) | Message::Outcome(proto::api::Outcome { task, .. }),
+        ) = &message
+            && memory.is_some()
+        {
+            self.ledger.hold(task, memory.clone());
+        }
         if let Some((region, message)) = region.zip(message) {
             self.send(region, message);
         }
     }
 
     /// Handles a message of a node, or the end of its link. Fails if it refuses the worker for good.
-    fn handle_node(&mut self, Event { region, link, message }: Event) -> Result<(), Status> {
+    fn handle_node(&mut self, Event { region, link, message, memory }: Event) -> Result<(), Status> {
         use to_worker::Message;
         // A task that came over an earlier link is handed out again, since no later one presents it.
         if self.links.get(&region).is_none_or(|current| current.id != link) {
             return Ok(());
         }
         match message {
-            Ok(Message::Task(task)) => self.ledger.receive(task, region),
+            Ok(Message::Task(task)) => {
+                let large = memory.is_some().then(|| task.id.clone());
+                self.ledger.receive(task, region);
+                if let Some(id) = large {
+                    self.ledger.hold(&id, memory);
+                }
+            }
             Ok(Message::Recorded(id)) if self.ledger.remove(&id) => self.outbox.push(Message::Recorded(id)),
             Ok(Message::Revoked(id)) if self.ledger.remove(&id) => self.outbox.push(Message::Revoked(id)),
             Ok(Message::Saved(saved)) => {
                 self.ledger.set_unanswered(&saved.task, None);
+                self.ledger.hold(&saved.task, None);
                 self.outbox.push(Message::Saved(saved));
             }
             Ok(Message::Fetched(fetched)) => {
                 self.ledger.set_unanswered(&fetched.task, None);
+                self.ledger.hold(&fetched.task, memory);
                 self.outbox.push(Message::Fetched(fetched));
             }
             Ok(_) => {}

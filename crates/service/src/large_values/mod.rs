@@ -6,6 +6,7 @@
 mod links;
 pub(crate) mod outline;
 pub(crate) mod output;
+pub mod rewrite;
 mod whole;
 
 use std::{io, ops::Range, sync::LazyLock};
@@ -23,8 +24,8 @@ use serde::Serialize;
 use serde_json::Value;
 use tokio::task::{block_in_place, spawn_blocking};
 
-use self::outline::{Outline, unreadable};
-pub(crate) use self::whole::read_in_turn;
+use self::outline::{Outline, Part, unreadable};
+pub(crate) use self::whole::{read_page_in_turn, search_output};
 pub use self::{
     links::{link_session, linked_event},
     output::Output,
@@ -80,6 +81,10 @@ struct Template {
 }
 
 impl Template {
+    fn of_value(source: OutputRef) -> Self {
+        Self { text: String::new(), gaps: vec![(0..0, source)] }
+    }
+
     fn new(response: &impl Serialize) -> Result<Self> {
         let text = serde_json::to_string(response).map_err(unreadable)?;
         let gap = |(at, _): (usize, &str)| {
@@ -147,8 +152,23 @@ fn in_one_line(mut json: Vec<u8>) -> Vec<u8> {
 }
 
 /// Streams a value that no longer changes.
-fn stream(group: &Group, id: SessionId, source: OutputRef) -> Result<Chunks> {
-    Template { text: String::new(), gaps: vec![(0..0, source)] }.stream(group, id)
+pub(crate) fn stream(group: &Group, id: SessionId, source: OutputRef) -> Result<Chunks> {
+    Template::of_value(source).stream(group, id)
+}
+
+/// The size of a completed session's output, without reading its large values.
+pub(crate) fn output_len(group: &Group, id: SessionId) -> Result<usize> {
+    let mut outline = Template::of_value(OUTPUT).outline(group, id)?;
+    checked(&SessionRows::new(group, id), |rows| {
+        let mut len = 0;
+        while let Some(part) = outline.next_part(rows)? {
+            len += match part {
+                Part::Text(text) => text.len(),
+                Part::Stored(stored) => machine::value_len(&stored),
+            };
+        }
+        Ok(len)
+    })
 }
 
 /// The text of a value; `None` if it has more than `limit` bytes.

@@ -7,7 +7,7 @@ use ids::Seq;
 use machine::{Failure, FailureClass, Key, Read as _, SessionRow, SessionStatus, TokenDetails};
 use serde_json::{Value, json};
 use tokio::time::Instant;
-use workflow::Exposure;
+use workflow::{Exposure, payload::Payload};
 
 use super::{OpenAi, Result};
 use crate::{
@@ -46,7 +46,7 @@ impl Call {
     pub(super) async fn start(
         openai: &Arc<OpenAi>,
         arrival: Arrival,
-        work: (WorkflowRef, Value),
+        work: (WorkflowRef, Payload),
     ) -> Result<Self> {
         let is_repeatable = arrival.idempotency_key.is_none() && matches!(work.0, WorkflowRef::Source(_));
         let session = openai.attended.start(Exposure::OpenAi, arrival, work).await?;
@@ -54,12 +54,16 @@ impl Call {
         Ok(Self { openai: Arc::clone(openai), session, deadline, is_repeatable })
     }
 
-    /// Waits until the session has completed. The future may be dropped, and the wait taken up again.
+    /// Waits until the session has completed, and there is memory for its output. The future may be dropped, and the
+    /// wait taken up again.
     pub(super) async fn completed(&mut self) -> Result<Arc<SessionRow>> {
         loop {
             let (row, id) = (self.session.row().await?, self.session.id);
             let (code, detail) = match (row.status, &row.error, row.paused()) {
-                (SessionStatus::Completed, ..) => return Ok(row),
+                (SessionStatus::Completed, ..) => {
+                    self.session.make_room().await?;
+                    return Ok(Arc::clone(&row));
+                }
                 (SessionStatus::Failed, Some(error), _) => return Err(self.failed(&error.failure)),
                 (status, ..) if status.is_ended() => {
                     (error::ALREADY_ENDED, format!("session {id} was canceled"))

@@ -1,19 +1,23 @@
 //! Chat completions.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
-use api::openai::Object;
+use api::{ApiError, error, openai::Object};
+use bytes::Bytes;
 use ids::SessionId;
 use machine::{SessionRow, limits};
 use offload::offload;
 use providers::InvalidParameter;
 use serde_json::{Value, json};
-use workflow::{Declared, Format, Task};
+use workflow::{
+    Declared, Format, Task,
+    payload::{self, Payload},
+};
 
 use super::{
     OpenAi, Result, call::Call, models::Model, refusal, single_step, take, take_labels, take_model, wrong,
 };
-use crate::{attended::Arrival, workflows::WorkflowRef};
+use crate::{attended::Arrival, large_values::outline::unreadable, workflows::WorkflowRef};
 
 /// The attempts of a call whose answer is checked. Others have one, because their clients retry.
 const CHECKED_ATTEMPTS: u32 = 3;
@@ -38,15 +42,26 @@ pub struct Chat {
 
 impl OpenAi {
     /// Checks a request for a chat completion, and starts its session. `len` is the size of its text.
-    pub async fn chat(self: &Arc<Self>, mut arrival: Arrival, mut body: Object, len: usize) -> Result<Chat> {
+    /// `undecoded` has the texts of the fields that would take too much memory, for which `body` has placeholders.
+    pub async fn chat(
+        self: &Arc<Self>,
+        mut arrival: Arrival,
+        (mut body, undecoded): (Object, BTreeMap<String, Bytes>),
+        len: usize,
+    ) -> Result<Chat> {
         let model = take_model(&mut body)?;
         let is_streamed = take(&mut body, "stream", "true or false")?.unwrap_or(false);
         let has_usage_chunk = take_stream_options(&mut body, is_streamed)?;
         take_labels(&mut body, &mut arrival)?;
         let found = self.model(&arrival.tenant, &model).await?;
         let (work, is_json) = match found {
-            Model::Role(role) => offload(len, || direct(&role, body))?,
-            Model::Workflow(name, declared) => ((WorkflowRef::Name(name), input(&declared, body)?), false),
+            Model::Role(role) => match undecoded.keys().next() {
+                Some(name) => return Err(too_dense(name).into()),
+                None => offload(len, || direct(&role, body))?,
+            },
+            Model::Workflow(name, declared) => {
+                ((WorkflowRef::Name(name), offload(len, || large_input(&declared, body, &undecoded))?), false)
+            }
         };
         let call = Call::start(self, arrival, work).await?;
         let (row, definition) = call.session.read()?;
@@ -93,7 +108,14 @@ impl Chat {
 
     /// The `content` and `tool_calls` of the completed session, and its finish reason.
     pub(super) fn message(&self) -> Result<(Value, Value)> {
-        let mut message = match self.call.session.output(limits::LARGE_VALUE_BYTES_MAX)? {
+        let text = self.call.session.output_text(limits::LARGE_VALUE_BYTES_MAX)?;
+        let output = if self.is_message || text.trim_ascii_start().starts_with(b"\"") {
+            self.call.session.parse_output(&text)?
+        } else {
+            // The content is its text, so it is not parsed, which may take a hundred times the memory.
+            String::from_utf8(text).map_err(unreadable)?.into()
+        };
+        let mut message = match output {
             message @ Value::Object(_) if self.is_message => message,
             text @ Value::String(_) => json!({"content": text}),
             other => json!({"content": other.to_string()}),
@@ -133,7 +155,7 @@ fn take_stream_options(body: &mut Object, is_streamed: bool) -> Result<bool> {
 }
 
 /// The workflow and input of a call of a role, and whether its answer is JSON.
-fn direct(role: &str, mut body: Object) -> Result<((WorkflowRef, Value), bool)> {
+fn direct(role: &str, mut body: Object) -> Result<((WorkflowRef, Payload), bool)> {
     let is_kept = take(&mut body, "store", "true or false")?.unwrap_or(true);
     let body = Value::Object(body);
     // The leader reads it again. A mistake found here costs no session, and is named as a parameter.
@@ -141,9 +163,46 @@ fn direct(role: &str, mut body: Object) -> Result<((WorkflowRef, Value), bool)> 
     let is_checked = request.json || request.relay.is_some_and(|relay| !relay.strict_tools.is_empty());
     let attempts = if is_checked { CHECKED_ATTEMPTS } else { 1 };
     Ok((
-        (single_step("chat", &json!({"role": role, "request": "input"}), attempts, is_kept), body),
+        (single_step("chat", &json!({"role": role, "request": "input"}), attempts, is_kept), body.into()),
         request.json,
     ))
+}
+
+fn too_dense(name: &str) -> ApiError {
+    let limit = workflow::footprint::BYTES_MAX;
+    let detail = format!(
+        "{name}: decoding it would take more than the limit of {limit} bytes of memory: send fewer elements"
+    );
+    ApiError::new(error::TOO_LARGE, detail)
+}
+
+/// The input of a workflow, into which the undecoded fields are copied as they are.
+fn large_input(
+    declared: &Declared,
+    mut body: Object,
+    undecoded: &BTreeMap<String, Bytes>,
+) -> Result<Payload> {
+    if undecoded.is_empty() {
+        return input(declared, body).map(Payload::from);
+    }
+    if let Some(messages) = undecoded.get("messages") {
+        // Only the last one is looked at, and whether it is the only one.
+        let (count, last) =
+            payload::elements(messages).fold((0_usize, 0..0), |(count, _), last| (count + 1, last));
+        workflow::footprint::check(&messages[last.clone()]).map_err(|_| too_dense("the last message"))?;
+        let last = serde_json::from_slice(&messages[last]).unwrap_or(Value::Null);
+        body.insert("messages".to_owned(), vec![last; count.min(2)].into());
+    }
+    let (input, mut text) = (input(declared, body)?, vec![b'{']);
+    for (index, (name, value)) in input.as_object().into_iter().flatten().enumerate() {
+        text.extend(format!("{}{}:", if index == 0 { "" } else { "," }, json!(name)).into_bytes());
+        match undecoded.get(name) {
+            Some(large) => text.extend_from_slice(large),
+            None => text.extend(value.to_string().into_bytes()),
+        }
+    }
+    text.push(b'}');
+    Ok(Payload::read(text.into()).map_err(|error| ApiError::from_json("body", &error))?)
 }
 
 /// The input of a workflow. Each parameter is the input of the same name. The text of the last message is the input

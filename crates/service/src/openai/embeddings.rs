@@ -64,7 +64,7 @@ impl OpenAi {
         };
         take_labels(&mut body, &mut arrival)?;
         let texts = offload(len, || providers::parse_texts(body.into())).map_err(refusal)?;
-        let work = (single_step("embeddings", &agent, 1, false), json!({"input": texts}));
+        let work = (single_step("embeddings", &agent, 1, false), json!({"input": texts}).into());
         Ok(Embeddings { call: Call::start(self, arrival, work).await?, model, is_base64 })
     }
 }

@@ -18,7 +18,7 @@ use workflow::{Format, Spec, SpecCache, Task};
 use super::Reads;
 use crate::{
     errors,
-    large_values::read_in_turn,
+    large_values::read_page_in_turn,
     session_store::read_owned,
     show::{self, PAGE_BYTES, TEXT_BYTES_MAX, shorten},
 };
@@ -35,7 +35,7 @@ impl Reads {
         let (group, redactor) = (group.clone(), self.providers.redactor().clone());
         let specs = Arc::clone(&self.specs);
         // A transcript may have megabytes.
-        let reading = read_in_turn(move || -> Result<CallPage> {
+        let reading = read_page_in_turn(tenant, row.usage.bytes, move || -> Result<CallPage> {
             let view = group.session_view(id);
             let values = Values::new(&view, id, &definition);
             let text_bytes_max = if query.full { usize::MAX } else { TEXT_BYTES_MAX };

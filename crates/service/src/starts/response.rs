@@ -8,7 +8,9 @@ use ids::SessionId;
 use machine::{Durability, Read as _, SessionStatus};
 
 use super::{Started, Starts, types::Committed};
-use crate::{errors, names::shard_row, session_store::DEGRADED, show, waits::WaitPermit};
+use crate::{
+    errors, large_values::Output, names::shard_row, session_store::DEGRADED, show, waits::WaitPermit,
+};
 
 impl Starts {
     /// Waits up to `wait_ms` for the end of a session, and responds as its start would have.
@@ -28,12 +30,21 @@ impl Starts {
         &self,
         mut committed: Committed,
         wait_ms: u64,
-        permit: Option<WaitPermit>,
+        mut permit: Option<WaitPermit>,
     ) -> Result<Started> {
         let timeout = Duration::from_millis(wait_ms.min(WAIT_MS_MAX));
         committed.status = self.wait_ended(committed.id, committed.status, timeout).await?;
         let is_completed = committed.status == SessionStatus::Completed;
-        let output = is_completed.then(|| self.large_values.output(committed.id)).transpose()?;
+        let mut output = is_completed.then(|| self.large_values.output(committed.id)).transpose()?;
+        // The text, and the message that has it.
+        let bytes = if let Some(Output::Inline(text)) = &output { 2 * text.len() } else { 0 };
+        if let Some(permit) = &mut permit
+            && !permit.try_reserve(bytes)
+        {
+            drop(output);
+            Box::pin(permit.reserve(bytes)).await;
+            output = Some(self.large_values.output(committed.id)?);
+        }
         let has_error = committed.status.is_ended() && !is_completed;
         let row = if has_error { self.store.try_row_of(committed.id)? } else { None };
         let error = row.and_then(|row| Some(show::to_failure(&row.error.as_ref()?.failure).into()));

@@ -182,7 +182,7 @@ mod tests {
         for (tenant, expected) in [("other", 0), ("test", 3), ("test", 3)] {
             let (connection, mut messages) = fixture.workers.pool().connect(hello(tenant)).unwrap();
             for save in [save(0, &[1]), without_result.clone()] {
-                connection.save(id, save);
+                connection.save(id, save, None);
                 let answer = tokio::time::timeout(TIMEOUT, messages.recv()).await.unwrap();
                 assert!(matches!(answer, Some(ToWorker::Saved(saved)) if saved.refused.is_some()));
             }

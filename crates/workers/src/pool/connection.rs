@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, Weak};
 
+use headroom::Lease;
 use proto::{
     api,
     peer::{self, question},
@@ -120,12 +121,17 @@ impl Connection {
         }
     }
 
-    /// Saves results of parts of a task. Their calls of models count even if the worker no longer has it.
-    pub fn save(&self, id: TaskId, save: api::Save) {
+    /// Saves results of parts of a task. Their calls of models count even if the worker no longer has it. `memory` is
+    /// kept until they are saved.
+    pub fn save(&self, id: TaskId, save: api::Save, memory: Option<Arc<Lease>>) {
         self.keep_alive();
         // Without the task, its worker is about to learn that it is no longer needed.
         if has_usage(&save) || self.pool.registry.lock().has(self.worker, id) {
-            tokio::spawn(Arc::clone(&self.pool).save(self.worker, id, self.tenant.to_string(), save));
+            let (pool, worker, tenant) = (Arc::clone(&self.pool), self.worker, self.tenant.to_string());
+            tokio::spawn(async move {
+                pool.save(worker, id, tenant, save).await;
+                drop(memory);
+            });
         }
     }
 
@@ -156,6 +162,11 @@ impl Connection {
         };
         self.finished(task.id, TaskResult::Failed { code, message, permanent });
         false
+    }
+
+    /// Keeps the memory of a large result, which is about to be reported, until it is recorded.
+    pub fn hold(&self, id: TaskId, memory: Arc<Lease>) {
+        self.pool.registry.lock().hold(self.worker, id, memory);
     }
 
     /// Reports the result of a task.

@@ -9,6 +9,7 @@ use std::{
 };
 
 use hashbrown::{HashMap, HashSet};
+use headroom::Lease;
 use ids::{NodeId, ShardId};
 use machine::QueueLimit;
 use tokio::{sync::mpsc, time::Instant};
@@ -280,6 +281,13 @@ impl Registry {
         held.count(task, &mut self.shares, false);
         let tenant = Arc::clone(&held.tenant);
         Some((tenant, self.free_slot(Some(worker))))
+    }
+
+    /// Keeps the memory of an outcome for as long as its task.
+    pub(super) fn hold(&mut self, worker: u64, task: TaskId, memory: Arc<Lease>) {
+        if let Some(held) = self.tasks.get_mut(&task).filter(|held| held.worker == Some(worker)) {
+            held.memory = Some(memory);
+        }
     }
 
     /// Removes a task and sends its worker the reason. Returns the leader to notify of the free slot.

@@ -4,7 +4,7 @@
 use std::{collections::HashSet, time::Duration};
 
 use api::{Result, mcp::SEPARATOR};
-use axum::response::{IntoResponse as _, Response};
+use axum::response::Response;
 use futures_util::{StreamExt as _, stream};
 use ids::Seq;
 use machine::{SessionRow, SessionStatus};
@@ -13,7 +13,7 @@ use service::attended::Attended;
 use tokio::time::Instant;
 
 use super::{approvals::Waits, exchange::Exchange, protocol::Error, results};
-use crate::http::{Json, attended::event_stream};
+use crate::http::events;
 
 /// How long a session may run before it becomes a task.
 const WAIT_FOR_TASK: Duration = Duration::from_secs(1);
@@ -55,25 +55,26 @@ impl Call {
     pub(super) async fn respond(self) -> std::result::Result<Response, Error> {
         let mut call = Box::new(self);
         let first = match call.next().await? {
-            Next::Result(result) => return Ok(Json(call.exchange.response(result)).into_response()),
-            Next::Interim(message) => message,
+            Next::Result(result) => return Ok(call.exchange.respond(result)),
+            Next::Interim(message) => call.exchange.event(&message),
         };
         let rest = stream::unfold(Some(call), |call| async move {
             let mut call = call?;
-            Some(match call.next().await {
-                Ok(Next::Interim(message)) => (message, Some(call)),
-                Ok(Next::Result(result)) => (call.exchange.response(result), None),
-                Err(error) => (Error::from(error).message(&call.exchange.id), None),
-            })
+            let (message, is_last) = match call.next().await {
+                Ok(Next::Interim(message)) => (message, false),
+                Ok(Next::Result(result)) => (call.exchange.response(result), true),
+                Err(error) => (Error::from(error).message(&call.exchange.id), true),
+            };
+            Some((call.exchange.event(&message), (!is_last).then_some(call)))
         });
-        Ok(event_stream(stream::iter([first]).chain(rest).map(|message| message.to_string())))
+        Ok(events::respond(stream::iter([first]).chain(rest)))
     }
 
     async fn next(&mut self) -> Result<Next> {
         loop {
             let row = self.session.row().await?;
             if row.status.is_ended() {
-                return results::ended(&self.session, &row).map(Next::Result);
+                return results::ended(&mut self.session, &row).await.map(Next::Result);
             }
             if !self.progress_token.is_null() && self.reported < row.next_seq {
                 self.reported = row.next_seq;

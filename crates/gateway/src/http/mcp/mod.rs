@@ -9,6 +9,7 @@
 mod approvals;
 mod call;
 mod exchange;
+mod large;
 mod protocol;
 mod results;
 mod tasks;
@@ -21,15 +22,15 @@ use axum::{
     http::{StatusCode, request::Parts},
     response::{IntoResponse as _, Response},
 };
-use edge::Endpoints;
-use offload::offload;
+use edge::{Endpoints, parse_with_value_at};
 use serde_json::{Value, json};
+use workflow::payload::Payload;
 
 use self::{
     exchange::Exchange,
     protocol::{Client, Error, Message, SESSION_HEADER},
 };
-use super::{Body, Caller, Json, parse};
+use super::{Body, Caller, Json};
 use crate::state::Gateway;
 
 pub(super) async fn serve(
@@ -39,22 +40,23 @@ pub(super) async fn serve(
     request: Parts,
     body: Body,
 ) -> Response {
-    let len = body.as_ref().map_or(0, |body| body.len());
-    let message = offload(len, || parse(body)).map_err(Error::unreadable).and_then(Message::read);
-    let (id, message) = match message {
-        Ok(read) => read,
-        Err(error) => return error.response(&Value::Null),
-    };
+    let parsed = parse_with_value_at(body, api::mcp::value_path).map_err(Error::unreadable);
+    let ((id, message), value) =
+        match parsed.and_then(|(message, value)| Ok((Message::read(message)?, value))) {
+            Ok(read) => read,
+            Err(error) => return error.response(&Value::Null),
+        };
     let client = match Client::new(&request.headers, &message) {
         Ok(client) => client,
         Err(error) => return error.response(&id),
     };
     let address = gateway.edge.client(endpoints.client.ip(), &request.headers);
     let exchange = Exchange { gateway, caller, address, request, client, id: id.clone() };
-    Box::pin(answer(exchange, message)).await.unwrap_or_else(|error| error.response(&id))
+    Box::pin(answer(exchange, message, value)).await.unwrap_or_else(|error| error.response(&id))
 }
 
-async fn answer(exchange: Exchange, message: Message) -> Result<Response, Error> {
+/// `value` is the large value of a call, for which the message has a placeholder.
+async fn answer(exchange: Exchange, message: Message, value: Option<Payload>) -> Result<Response, Error> {
     let accepted = |()| StatusCode::ACCEPTED.into_response();
     let (method, params) = match message {
         Message::Request(method, params) => (method, params),
@@ -72,11 +74,11 @@ async fn answer(exchange: Exchange, message: Message) -> Result<Response, Error>
         ("ping", false) => json!({}),
         ("server/discover", true) => protocol::discovery(),
         ("tools/list", _) => exchange.list_tools(&params["cursor"]).await?,
-        ("tools/call", _) => return exchange.call_tool(params).await,
+        ("tools/call", _) => return exchange.call_tool(params, value).await,
         ("tasks/get" | "tasks/update" | "tasks/cancel", true) => {
             exchange.serve_task(&method, &params).await?
         }
         _ => return Err(Error::unknown_method(&method, &exchange.client)),
     };
-    Ok(Json(exchange.response(result)).into_response())
+    Ok(exchange.respond(result))
 }

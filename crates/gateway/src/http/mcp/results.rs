@@ -1,20 +1,28 @@
 //! Sessions as the results of tools.
 
+use std::ops::Range;
+
 use api::{ApiError, Result, error};
+use futures_util::TryStreamExt as _;
 use ids::SessionId;
 use machine::{SessionRow, SessionStatus};
 use serde_json::{Value, json};
 use service::attended::Attended;
+use workflow::payload;
+
+use super::large::{Form, placeholder};
 
 /// Maximum size of an output in a result, which has it twice.
 const OUTPUT_BYTES_MAX: usize = 8 << 20;
+/// Maximum size of an output that is parsed. A larger one is read while it is sent.
+const PARSED_BYTES_MAX: usize = 64 << 10;
 
 /// The result of a session that has ended.
-pub(super) fn ended(session: &Attended, row: &SessionRow) -> Result<Value> {
+pub(super) async fn ended(session: &mut Attended, row: &SessionRow) -> Result<Value> {
     let id = session.id;
     let mut result = match (row.status, &row.error) {
-        (SessionStatus::Completed, _) => match session.output(OUTPUT_BYTES_MAX) {
-            Err(large) if large.code == error::TOO_LARGE => refused(&large),
+        (SessionStatus::Completed, _) => match session.output(PARSED_BYTES_MAX) {
+            Err(large) if large.code == error::TOO_LARGE => Box::pin(of_large_output(session)).await?,
             output => of_output(output?),
         },
         (SessionStatus::Failed, Some(error)) => {
@@ -66,6 +74,45 @@ fn of_output(mut output: Value) -> Value {
         }
         _ => text(output.to_string(), false),
     }
+}
+
+/// Like [`of_output`], with placeholders.
+async fn of_large_output(session: &mut Attended) -> Result<Value> {
+    let (id, len) = (session.id, session.output_len()?);
+    // A small one is here because it cannot be parsed, and so its client could not parse it either.
+    if !(PARSED_BYTES_MAX + 1..=OUTPUT_BYTES_MAX).contains(&len) {
+        return Ok(refused(&session.too_large()));
+    }
+    let mut chunks = session.stream_output()?;
+    let head = chunks.try_next().await.map_err(|cause| ApiError::new(error::INTERNAL, cause.to_string()))?;
+    let head: Vec<u8> =
+        head.into_iter().flatten().filter(|byte| !byte.is_ascii_whitespace()).take(16).collect();
+    if head.starts_with(br#"{"content":["#)
+        && let Some(blocks) = session.search_output(find_blocks).await?
+    {
+        return Ok(json!({"content": placeholder(id, &Form::Part(blocks)), "isError": false}));
+    }
+    let whole = placeholder(id, &Form::Part(0..len));
+    if head.starts_with(b"\"") {
+        return Ok(text(whole, false));
+    }
+    let mut result = text(placeholder(id, &Form::Quoted), false);
+    if head.starts_with(b"{") {
+        result["structuredContent"] = whole.into();
+    }
+    Ok(result)
+}
+
+/// Where the list is, if an output has nothing but blocks of content.
+fn find_blocks(output: &[u8]) -> Option<Range<usize>> {
+    let list = payload::field(output, "content").filter(|_| payload::fields(output).count() == 1)?;
+    let blocks = &output[list.clone()];
+    let is_valid = |block: &[u8]| {
+        workflow::footprint::check(block).is_ok()
+            && serde_json::from_slice(block).is_ok_and(|block| is_block(&block))
+    };
+    let mut elements = payload::elements(blocks).peekable();
+    (elements.peek().is_some() && elements.all(|block| is_valid(&blocks[block]))).then_some(list)
 }
 
 /// Whether a value is a block of content that clients accept.

@@ -47,7 +47,8 @@ impl Exchange {
         let row = session.row().await?;
         let mut task = self.task(session, &row)?;
         if task["status"] == "completed" {
-            task["result"] = self.client.complete(results::ended(session, &row)?);
+            let result = results::ended(session, &row).await?;
+            task["result"] = self.client.complete(result);
         } else if task["status"] == "working" {
             let waits = self.waits(session.id, &row).await?;
             if !waits.words.is_empty() {

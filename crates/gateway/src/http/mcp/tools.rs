@@ -10,7 +10,7 @@ use machine::hash;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use service::{WorkflowRef, attended::Attended, reads::Filter};
-use workflow::Exposure;
+use workflow::{Exposure, payload::Payload};
 
 use super::{
     approvals::SEAL_LEN,
@@ -108,7 +108,11 @@ impl Exchange {
         Ok(list)
     }
 
-    pub(super) async fn call_tool(self, mut params: Value) -> std::result::Result<Response, Error> {
+    pub(super) async fn call_tool(
+        self,
+        mut params: Value,
+        mut large: Option<Payload>,
+    ) -> std::result::Result<Response, Error> {
         let name = params["name"].as_str().unwrap_or_default().to_owned();
         let is_own = name.starts_with(OWN_TOOLS) && own_tools().iter().any(|tool| tool["name"] == name);
         let arguments =
@@ -116,13 +120,14 @@ impl Exchange {
         let begun = if !params["requestState"].is_null() {
             Ok(Begun::Waiting { session: self.resume(&params).await?, needs_end: !is_own })
         } else if is_own {
-            self.call_own(json!({"name": name, "arguments": arguments})).await
+            self.call_own(json!({"name": name, "arguments": arguments}), large.take()).await
         } else {
             self.check_exposed(&name).await?;
-            self.start(name, arguments).await.map(|session| Begun::Waiting { session, needs_end: true })
+            let input = large.take().unwrap_or_else(|| arguments.into());
+            self.start(name, input).await.map(|session| Begun::Waiting { session, needs_end: true })
         };
         let progress_token = params["_meta"]["progressToken"].clone();
-        drop(params);
+        drop((params, large));
         decoding::release();
         let result = match begun {
             Ok(Begun::Waiting { session, needs_end }) => {
@@ -146,7 +151,7 @@ impl Exchange {
         declared.map(drop).ok_or_else(|| ApiError::new(api::error::UNKNOWN_WORKFLOW, detail))
     }
 
-    async fn start(&self, workflow: String, input: Value) -> Result<Attended> {
+    async fn start(&self, workflow: String, input: Payload) -> Result<Attended> {
         let mut arrival = arrival(&self.gateway, &self.caller, &self.request.headers)?;
         // A retry under an idempotency key has another request id, and must have the same labels.
         let label = self.request_label(&self.id).filter(|_| arrival.idempotency_key.is_none());
@@ -175,13 +180,14 @@ impl Exchange {
         Ok(session)
     }
 
-    async fn call_own(&self, call: Value) -> Result<Begun> {
+    async fn call_own(&self, call: Value, large: Option<Payload>) -> Result<Begun> {
         let call =
             serde_json::from_value(call).map_err(|error| ApiError::invalid(format!("arguments: {error}")))?;
         Ok(Begun::Answered(match call {
             Own::Start { workflow, input } => {
                 self.check_exposed(&workflow).await?;
-                let mut session = self.start(workflow, input.unwrap_or_else(|| json!({}))).await?;
+                let input = large.unwrap_or_else(|| input.unwrap_or_else(|| json!({})).into());
+                let mut session = self.start(workflow, input).await?;
                 session.detach();
                 results::pending(session.id, &[], false)
             }
@@ -189,8 +195,10 @@ impl Exchange {
                 return Ok(Begun::Waiting { session: self.session(Some(&session)).await?, needs_end: false });
             }
             Own::Signal { session, name, payload } => {
-                let (id, payload) =
-                    (self.session(Some(&session)).await?.id, payload.unwrap_or_default().into());
+                let (id, payload) = (
+                    self.session(Some(&session)).await?.id,
+                    large.unwrap_or_else(|| payload.unwrap_or_default().into()),
+                );
                 let key = crate::http::sessions::idempotency_key(&self.request.headers)?;
                 let sending = self.gateway.sessions.steering.signal(
                     &self.caller.tenant,

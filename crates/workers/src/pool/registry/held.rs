@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use headroom::Lease;
 use tokio::time::Instant;
 
 use super::super::shares::Shares;
@@ -20,6 +21,8 @@ pub(super) struct HeldTask {
     pub(super) reporting: bool,
     /// Its last worker disconnected after announcing that it was stopping.
     pub(super) handed_back: bool,
+    /// The memory of a large outcome, until that is recorded.
+    pub(super) memory: Option<Arc<Lease>>,
 }
 
 impl HeldTask {
@@ -32,6 +35,7 @@ impl HeldTask {
             finishing: false,
             reporting: false,
             handed_back: false,
+            memory: None,
         }
     }
 
