@@ -33,7 +33,7 @@ pub(crate) fn merged<R: Read, T>(
         .map(move |shard| rows_in_pages(shard, keys.clone(), share).map(move |row| (shard, row)))
         .kmerge_by(|(_, (one, _)): &(&R, (Key, Row)), (_, (other, _)): &(&R, (Key, Row))| one < other);
     let found: Vec<_> = rows.by_ref().filter_map(|(shard, row)| read(shard, row)).take(limit).collect();
-    let last = rows.next().and(found.last()).map(|(name, _)| name.clone());
+    let last = rows.next().and_then(|_| found.last()).map(|(name, _)| name.clone());
     (found.into_iter().map(|(_, item)| item).collect(), last)
 }
 

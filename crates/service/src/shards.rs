@@ -9,7 +9,7 @@ use futures_util::{
     future::{Either, try_join_all},
 };
 use ids::{SessionId, ShardId, Timestamp};
-use machine::{Command, Key, Outcome, Read as _, Row, ScheduleUpdate};
+use machine::{Command, Key, Outcome, Row, ScheduleUpdate};
 use mesh::Mesh;
 use storage::View;
 

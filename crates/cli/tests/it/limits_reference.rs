@@ -56,7 +56,7 @@ fn sessions() -> Vec<Row> {
             size(limits::SESSION_BYTES_DEFAULT),
         ),
         row(
-            "levels of lists and objects in a value; for MCP, OpenAI, schedules and memory, in the whole request",
+            "levels of lists and objects in a value; for OpenAI, schedules and memory, in the whole request",
             count(workflow::json::DEPTH_MAX),
         ),
         row(

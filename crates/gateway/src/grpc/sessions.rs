@@ -113,7 +113,7 @@ impl SessionService for Service {
     ) -> Reply<api::DescribeSessionResponse> {
         let caller = Arc::clone(self.caller(&request)?);
         let api::DescribeSessionRequest { id, cursor } = request.into_inner();
-        let query = ::api::sessions::DescribeQuery { cursor: super::convert::optional(cursor) };
+        let query = ::api::sessions::DescribeQuery { cursor: optional(cursor) };
         let description =
             self.gateway.sessions.reads.describe(&caller.tenant, parse_id(&id)?, query.first_step()?).await?;
         let description = rights::visible(&caller, description);
