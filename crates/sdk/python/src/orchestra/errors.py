@@ -199,7 +199,7 @@ class TooLarge(Error):
 
 
 class Overloaded(Error):
-    """Too many requests are waiting. Retry after `Retry-After` seconds."""
+    """The node has more work than it can do, or too many requests are waiting. Retry after `Retry-After` seconds."""
 
     code = "overloaded"
 

@@ -127,6 +127,7 @@ class ReadValueResponse(Message):
 
 class DescribeSessionRequest(Message):
     id: str
+    cursor: str
 
 
 class DescribeSessionResponse(Message):
@@ -305,11 +306,13 @@ class ApplyWorkflowResponse(Message):
 
 
 class ListWorkflowsRequest(Message):
-    pass
+    limit: int
+    cursor: str
 
 
 class ListWorkflowsResponse(Message):
     workflows: list[Workflow]
+    next_cursor: str
 
 
 class GetWorkflowRequest(Message):

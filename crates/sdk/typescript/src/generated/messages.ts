@@ -613,6 +613,8 @@ export interface ReadValueResponse {
 
 export interface DescribeSessionRequest {
   id: string;
+  /** `next_cursor` in the JSON of the previous response. */
+  cursor: string;
 }
 
 export interface DescribeSessionResponse {
@@ -851,10 +853,17 @@ export interface ApplyWorkflowResponse {
   warnings: string[];
 }
 
-export type ListWorkflowsRequest = object;
+export interface ListWorkflowsRequest {
+  /** At most 1,000; 0 for 1,000. Built-in workflows do not count. */
+  limit: number;
+  /** `next_cursor` of the previous page. */
+  cursor: string;
+}
 
 export interface ListWorkflowsResponse {
   workflows: Workflow[];
+  /** Empty on the last page. */
+  next_cursor: string;
 }
 
 export interface GetWorkflowRequest {
