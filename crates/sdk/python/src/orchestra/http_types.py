@@ -40,6 +40,7 @@ class Description(TypedDict):
     paused: NotRequired[Pause]
     queued: str | None
     coming: list[DescriptionComing]
+    next_cursor: NotRequired[str]
     providers: list[Circuit]
     writes_stopped: str | None
 

@@ -169,7 +169,7 @@ export type Description = {
   paused?: Pause;
   /** What the session waits for before it begins. */
   queued: string | null;
-  /** The steps that run or wait. */
+  /** The steps that run or wait, at most 1,000. */
   coming: {
     /** The signal that the step waits for. */
     signal: string | null;
@@ -198,6 +198,8 @@ export type Description = {
     /** Its latest failure. */
     last_error: Failure | null;
   }[];
+  /** `cursor` for further steps. Absent if there are none. */
+  next_cursor?: string;
   /** The model providers, as this node sees them. Empty without the right `cluster.read`. */
   providers: Circuit[];
   /** Why this node accepts no writes, if so. */

@@ -178,7 +178,10 @@ export class NumberTooLong extends OrchestraError {
   static readonly code = "number_too_long";
 }
 
-/** Too many requests are waiting. Retry after `Retry-After` seconds. */
+/**
+ * The node has more work than it can do, or too many requests are waiting. Retry after `Retry-After`
+ * seconds.
+ */
 export class Overloaded extends OrchestraError {
   static readonly code = "overloaded";
 }
