@@ -180,8 +180,9 @@ fn pictures_are_of_this_release_or_the_one_before() {
 fn no_route_is_declared_beside_the_table() {
     let servers =
         ["dashboard", "edge", "gateway", "router", "server"].map(|name| root().join("crates").join(name));
-    for (path, text) in sources().iter().filter(|(path, _)| servers.iter().any(|name| path.starts_with(name)))
-    {
+    let serves =
+        |path: &Path| servers.iter().any(|name| path.starts_with(name)) && !path.ends_with("tests.rs");
+    for (path, text) in sources().iter().filter(|(path, _)| serves(path)) {
         let code = text.split("#[cfg(test)]\nmod tests").next().unwrap();
         for call in [".route(", ".route_service(", ".nest(", ".nest_service("] {
             let has_literal =
