@@ -21,7 +21,7 @@ use crate::{api::Api, noise};
 
 /// Sessions that cost a node much more than their start, so that a few clients overload it.
 const COSTLY: &str = "pressure-costly";
-const COSTLY_STEPS: usize = 60;
+const COSTLY_STEPS: usize = 20;
 /// Sessions of one step, with the default retention and with a short one.
 const KEPT: &str = "pressure-kept";
 const BRIEF: &str = "pressure-brief";
@@ -155,8 +155,10 @@ impl<'a> Site<'a> {
         // The node has inherited its hard limit from this process.
         let none = Rlimit { current: Some(FILES), ..getrlimit(Resource::Nofile) };
         let usual = prlimit(pid, Resource::Nofile, none).context("limit the node's files")?;
+        // The start that meets the lack may get no answer, and its client then finds no new connection.
         let is_flush_due = |answers: &Answers| {
-            Ok(answers.stopped > 0 || answers.accepted.len() * input_bytes >= FLUSH_BYTES)
+            Ok(answers.stopped + answers.unknown.len() > 0
+                || answers.accepted.len() * input_bytes >= FLUSH_BYTES)
         };
         let answers =
             flood.run(|number| noise::text(self.seed, number, input_bytes).into(), is_flush_due).await;

@@ -26,7 +26,7 @@ pub(super) struct Answers {
     pub(super) overloaded: usize,
     /// Number of refusals with 507.
     pub(super) stopped: usize,
-    unknown: Vec<String>,
+    pub(super) unknown: Vec<String>,
 }
 
 impl Answers {
