@@ -8,7 +8,7 @@ use axum::{
     response::Response,
 };
 use edge::responses::Payer;
-use headroom::{Lease, Use};
+use headroom::{Headroom, Lease, Pool, Use};
 use ids::RegionId;
 use parking_lot::Mutex;
 use quick_cache::sync::Cache;
@@ -24,6 +24,8 @@ const CREDENTIAL_BYTES_MAX: usize = 8 << 10;
 const REGIONS_TTL: Duration = Duration::from_secs(30);
 /// Pause before a node is asked for them again that has not answered.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// After this time, a node is asked again whether a credential is valid.
+const PROOF_TTL: Duration = Duration::from_secs(30);
 
 /// The sender of requests with one credential.
 #[derive(Debug, Default)]
@@ -37,6 +39,8 @@ pub(crate) struct Caller {
     known_until: Mutex<Option<Instant>>,
     /// Held while a node is asked for them.
     pub(crate) asking: tokio::sync::Mutex<()>,
+    /// When a node was last asked about the credential; `None` unless one has accepted it.
+    proven_at: Mutex<Option<Instant>>,
 }
 
 /// The name under which a caller holds memory. A router knows no tenants, so credentials take turns.
@@ -77,6 +81,22 @@ impl Caller {
         *known_until = known_until.max(Some(until));
     }
 
+    /// Whether to ask a node about the credential. One that was valid stays so meanwhile, and only one request asks.
+    pub(crate) fn begin_proof(&self) -> bool {
+        let mut proven_at = self.proven_at.lock();
+        let Some(at) = proven_at.as_mut() else { return true };
+        let is_due = at.elapsed() >= PROOF_TTL;
+        if is_due {
+            *at = Instant::now();
+        }
+        is_due
+    }
+
+    /// Records what a node has said about the credential.
+    pub(crate) fn set_proven(&self, is_valid: bool) {
+        *self.proven_at.lock() = is_valid.then(Instant::now);
+    }
+
     /// Learns from a node's response which regions the tenant may use, and removes that header.
     pub(crate) fn learn(&self, response: &mut Response) {
         let named = response.headers_mut().remove(headers::TENANT_REGIONS);
@@ -89,11 +109,22 @@ impl Caller {
 }
 
 /// The recent callers, by credential.
-pub(crate) struct Callers(Cache<Option<HeaderValue>, Arc<Caller>>);
+pub(crate) struct Callers {
+    recent: Cache<Option<HeaderValue>, Arc<Caller>>,
+    /// The memory for requests whose credential no node has accepted. It is apart, so they keep no others out.
+    strangers: Pool,
+}
 
 impl Callers {
     pub(crate) fn new() -> Self {
-        Self(Cache::new(CALLERS_MAX))
+        let strangers = Headroom::new(Headroom::process().size() / 8).pool(Use::Requests);
+        Self { recent: Cache::new(CALLERS_MAX), strangers }
+    }
+
+    /// A lease for a request that holds nothing yet.
+    pub(crate) fn lease(&self, caller: &Caller) -> Lease {
+        let (account, is_proven) = (Account::from(caller), caller.proven_at.lock().is_some());
+        if is_proven { account.lease(Use::Requests) } else { self.strangers.lease(&account.name()) }
     }
 
     /// The sender of a request.
@@ -101,7 +132,7 @@ impl Callers {
         let mut authorization = headers.get(header::AUTHORIZATION).cloned();
         // The flag is part of the hash, and keeps the secret out of logs.
         authorization.iter_mut().for_each(|value| value.set_sensitive(true));
-        if let Some(caller) = self.0.get(&authorization) {
+        if let Some(caller) = self.recent.get(&authorization) {
             return caller;
         }
         // A copy, because the header keeps the whole buffer of its request alive.
@@ -110,8 +141,28 @@ impl Callers {
         authorization.iter_mut().for_each(|value| value.set_sensitive(true));
         let caller = Arc::new(Caller { id: rand::random(), authorization, ..Caller::default() });
         if caller.authorization.as_ref().is_none_or(|value| value.len() <= CREDENTIAL_BYTES_MAX) {
-            self.0.insert(caller.authorization.clone(), Arc::clone(&caller));
+            self.recent.insert(caller.authorization.clone(), Arc::clone(&caller));
         }
         caller
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn strangers_take_no_memory_from_a_valid_credential() {
+        let (callers, size) = (Callers::new(), Headroom::process().size());
+        let (stranger, member) = (Caller::default(), Caller { id: 1, ..Caller::default() });
+        let fits = |caller| callers.lease(caller).try_grow(1 << 20);
+        let mut all = callers.lease(&stranger);
+        assert!(all.try_grow(size) && !fits(&stranger) && !fits(&member));
+
+        assert!(member.begin_proof());
+        member.set_proven(true);
+        assert!(fits(&member) && !member.begin_proof());
+        member.set_proven(false);
+        assert!(!fits(&member), "a revoked credential is a stranger's");
     }
 }

@@ -59,7 +59,7 @@ struct TaggedResult {
 pub(crate) async fn serve(router: Arc<Shared>, request: Request) -> Response {
     let admit = {
         let (router, headers) = (Arc::clone(&router), request.headers().clone());
-        move |len| check_message_len(len).and_then(|()| Reservation::new(&router, &headers, len))
+        move |len| check_message_len(len).and_then(|()| Reservation::at_once(&router, &headers, len))
     };
     let service = tower::service_fn(move |request: tonic::Request<Streaming<TaggedStart>>| {
         let (metadata, _, requests) = request.into_parts();
@@ -178,7 +178,7 @@ impl Starts {
         }
         let router = Arc::clone(&self.router);
         let call = async move {
-            let _reservation = Reservation::new(&router, &parts.headers, start.len())?;
+            let _reservation = Reservation::new(&router, &parts.headers, start.len()).await?;
             let (plan, body) =
                 offload(start.len(), move || (Plan::from_grpc(path, &start), grpc::frame(&start)));
             let response = dispatch::answer(&router, plan?, parts, body).await;

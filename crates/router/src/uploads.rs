@@ -1,6 +1,6 @@
 //! Large requests. A router keeps them until they are answered, so that it can repeat them, and limits their memory.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use api::{
     ApiError, BODY_BYTES_MAX, Operation,
@@ -12,12 +12,18 @@ use axum::{
 };
 use bytes::Bytes;
 use edge::{
-    responses::{Payer as _, no_room},
+    responses::no_room,
     upload::{PREFIX_LEN, Upload, declared_len, message_len},
 };
-use headroom::{FREE_BYTES, Lease, Use};
+use headroom::{FREE_BYTES, Lease};
+use tokio::time::timeout;
 
-use crate::{callers::Account, forward::Outgoing, grpc::is_call, state::Shared};
+use crate::{
+    callers::Caller,
+    forward::{ELECTION_TIMEOUT, Outgoing},
+    grpc::is_call,
+    state::Shared,
+};
 
 /// A cheap request that every tenant may make in every region.
 const PROBE: &str = "/v1/workflows/code";
@@ -28,20 +34,33 @@ pub(crate) struct Reservation(Option<Lease>);
 
 impl Reservation {
     /// Reserves memory for a request of this size. A small one needs none, so large ones cannot keep it out.
-    pub(crate) fn new(router: &Shared, headers: &HeaderMap, len: usize) -> Result<Self, ApiError> {
-        let mut reservation = Self::default();
-        reservation.grow_to(router, headers, len)?;
-        Ok(reservation)
+    pub(crate) async fn new(router: &Shared, headers: &HeaderMap, len: usize) -> Result<Self, ApiError> {
+        if len <= FREE_BYTES {
+            return Ok(Self::default());
+        }
+        let caller = router.callers.get(headers);
+        if caller.begin_proof() {
+            Box::pin(is_stranger(router, &caller)).await;
+        }
+        Self(Some(router.callers.lease(&caller))).grown_to(len)
     }
 
-    fn grow_to(&mut self, router: &Shared, headers: &HeaderMap, len: usize) -> Result<(), ApiError> {
+    /// Like [`Self::new`], for a message that cannot wait. What a node says about its credential serves the next one.
+    pub(crate) fn at_once(router: &Arc<Shared>, headers: &HeaderMap, len: usize) -> Result<Self, ApiError> {
         if len <= FREE_BYTES {
-            return Ok(());
+            return Ok(Self::default());
         }
-        let lease =
-            self.0.get_or_insert_with(|| Account::from(&*router.callers.get(headers)).lease(Use::Requests));
-        let more = len.saturating_sub(lease.bytes());
-        if lease.try_grow(more) { Ok(()) } else { Err(no_room("requests that this router holds")) }
+        let (router, caller) = (Arc::clone(router), router.callers.get(headers));
+        let reservation = Self(Some(router.callers.lease(&caller))).grown_to(len);
+        if caller.begin_proof() {
+            tokio::spawn(async move { Box::pin(is_stranger(&router, &caller)).await });
+        }
+        reservation
+    }
+
+    fn grown_to(mut self, len: usize) -> Result<Self, ApiError> {
+        let fits = self.0.as_mut().is_none_or(|lease| lease.try_grow(len.saturating_sub(lease.bytes())));
+        if fits { Ok(self) } else { Err(no_room("requests that this router holds")) }
     }
 }
 
@@ -57,7 +76,7 @@ pub(crate) async fn receive(
     let copies = if operation == Operation::StartSessions { 2 } else { 1 };
     let (is_grpc, mut expected) = (is_call(headers), declared_len(&body));
     let (mut upload, mut reservation) = (Upload::new(body, limit)?, Reservation::default());
-    let mut is_checked = false;
+    let mut is_refused = false;
     while upload.advance().await? {
         let received = upload.received().len();
         if let Some(len) = message_len(upload.received()).filter(|_| is_grpc) {
@@ -66,21 +85,31 @@ pub(crate) async fn receive(
         if expected > limit {
             return Err(sizes::too_large("the message", limit));
         }
-        if expected.max(received) > BODY_BYTES_MAX && !std::mem::replace(&mut is_checked, true) {
-            Box::pin(refuse_stranger(router, headers)).await?;
+        if reservation.0.is_none() && copies * expected.max(received) > FREE_BYTES {
+            let caller = router.callers.get(headers);
+            is_refused = caller.begin_proof() && Box::pin(is_stranger(router, &caller)).await;
+            reservation.0 = Some(router.callers.lease(&caller));
         }
-        reservation.grow_to(router, headers, copies * received)?;
+        // An ordinary request goes on, because the region that it is for may know the credential.
+        if is_refused && expected.max(received) > BODY_BYTES_MAX {
+            return Err(ApiError::unauthenticated());
+        }
+        reservation = reservation.grown_to(copies * received)?;
     }
     Ok((upload.finish().into(), reservation))
 }
 
-/// Asks a node whether a credential is valid, so that strangers cannot use up the memory. If none says, it may be.
-async fn refuse_stranger(router: &Shared, headers: &HeaderMap) -> Result<(), ApiError> {
-    let caller = router.callers.get(headers);
-    let probe = Outgoing::own(Method::GET, PROBE, caller.authorization.as_ref(), None)?;
-    let region = router.scope(&caller).nearest();
-    match router.send(&caller, region, &probe, Duration::ZERO).await {
-        Ok(response) if response.status() == 401 => Err(ApiError::unauthenticated()),
-        _ => Ok(()),
+/// Asks a node whether a credential is valid, and remembers the answer. Returns whether the node has refused it.
+async fn is_stranger(router: &Shared, caller: &Caller) -> bool {
+    let Ok(probe) = Outgoing::own(Method::GET, PROBE, caller.authorization.as_ref(), None) else {
+        return false;
+    };
+    let sent = router.send(caller, router.scope(caller).nearest(), &probe, Duration::ZERO);
+    let Ok(Ok(response)) = timeout(ELECTION_TIMEOUT, sent).await else { return false };
+    let status = response.status().as_u16();
+    // Any other status may come before the credential is looked at.
+    if matches!(status, 200 | 401 | 403 | 404) {
+        caller.set_proven(status != 401);
     }
+    status == 401
 }
