@@ -75,8 +75,7 @@ impl Pool {
                     .max_concurrent_requests(CONCURRENCY)
                     .max_json_response_size(endpoint.bytes_max)
                     .max_sse_event_size(endpoint.bytes_max);
-                let client =
-                    Transport { client: endpoint.client.clone(), tickets: Arc::clone(&self.tickets) };
+                let client = Transport::new(endpoint.client.clone(), Arc::clone(&self.tickets));
                 let transport = StreamableHttpClientTransport::with_client(client, config);
                 let connection = Arc::new(Connection::open(transport).await?);
                 tokio::spawn(close_when_idle(Arc::downgrade(&slot), Arc::downgrade(&connection)));

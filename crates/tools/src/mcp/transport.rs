@@ -1,7 +1,7 @@
 //! Reads the results of tools over HTTP only as fast as there is memory for them.
 //!
-//! The library reads a whole response before its caller learns anything about it. So the calls of tools are sent from
-//! here, and all other messages by the library.
+//! The library reads a whole response before its caller learns anything about it. So the calls of tools are sent and
+//! resumed from here, and all other messages by the library.
 
 use std::{
     collections::HashMap,
@@ -13,13 +13,15 @@ use headroom::Intake;
 use parking_lot::Mutex;
 use providers::EventParser;
 use reqwest::{
-    Client, Response, StatusCode,
+    Client, RequestBuilder, Response, StatusCode,
     header::{ACCEPT, CONTENT_TYPE, HeaderName, HeaderValue, RETRY_AFTER},
 };
 use rmcp::{
     model::{ClientJsonRpcMessage, ClientRequest, JsonRpcMessage, RequestId, ServerJsonRpcMessage},
     transport::{
-        common::http_header::{EVENT_STREAM_MIME_TYPE, HEADER_SESSION_ID, JSON_MIME_TYPE},
+        common::http_header::{
+            EVENT_STREAM_MIME_TYPE, HEADER_LAST_EVENT_ID, HEADER_SESSION_ID, JSON_MIME_TYPE,
+        },
         streamable_http_client::{
             HttpStatusError, SseError, StreamableHttpClient, StreamableHttpError, StreamableHttpPostResponse,
             StreamableHttpResponseLimits,
@@ -80,8 +82,10 @@ impl Drop for Ticket<'_> {
 /// The HTTP client of a connection.
 #[derive(Clone)]
 pub(super) struct Transport {
-    pub(super) client: Client,
-    pub(super) tickets: Arc<Tickets>,
+    client: Client,
+    tickets: Arc<Tickets>,
+    /// The calls whose response is a stream.
+    streamed: Arc<Mutex<Vec<Arc<Call>>>>,
 }
 
 /// A call whose response is being read.
@@ -89,6 +93,37 @@ struct Call {
     id: RequestId,
     intake: Weak<Intake>,
     bytes_max: usize,
+    /// The id after which the library resumes its stream.
+    last_event: Mutex<Option<String>>,
+}
+
+impl Transport {
+    pub(super) fn new(client: Client, tickets: Arc<Tickets>) -> Self {
+        Self { client, tickets, streamed: Arc::default() }
+    }
+
+    /// Keeps a call until a later one finds that it has ended.
+    fn remember(&self, call: Arc<Call>) {
+        let mut streamed = self.streamed.lock();
+        streamed.retain(|call| call.intake.strong_count() > 0);
+        streamed.push(call);
+    }
+
+    /// The call whose stream has got as far as this event.
+    fn interrupted_at(&self, event: &str) -> Option<Arc<Call>> {
+        let is_it = |call: &&Arc<Call>| call.last_event.lock().as_deref() == Some(event);
+        self.streamed.lock().iter().rfind(is_it).cloned()
+    }
+}
+
+/// A credential is among the headers, so there is no token.
+fn with_headers(request: RequestBuilder, headers: Headers, session: Option<&str>) -> RequestBuilder {
+    let request = request.headers(headers.into_iter().collect());
+    let request = request.header(ACCEPT, format!("{EVENT_STREAM_MIME_TYPE}, {JSON_MIME_TYPE}"));
+    match session {
+        Some(session) => request.header(HEADER_SESSION_ID, session),
+        None => request,
+    }
 }
 
 impl StreamableHttpClient for Transport {
@@ -120,19 +155,18 @@ impl StreamableHttpClient for Transport {
                 self.client.post_message_with_response_limits(uri, message, session, token, headers, limits);
             return Box::pin(posting).await;
         };
-        // A credential is among the headers, so there is no token.
-        let mut request = self.client.post(&*uri).headers(headers.into_iter().collect());
-        request =
-            request.header(ACCEPT, format!("{EVENT_STREAM_MIME_TYPE}, {JSON_MIME_TYPE}")).json(&message);
+        let request = with_headers(self.client.post(&*uri), headers, session.as_deref()).json(&message);
         drop(message);
-        if let Some(session) = &session {
-            request = request.header(HEADER_SESSION_ID, &**session);
-        }
         let response = request.send().await?;
         if response.status() == StatusCode::NOT_FOUND && session.is_some() {
             return Err(Failure::SessionExpired);
         }
-        Box::pin(Call { id, intake, bytes_max: limits.max_json_response_size }.read(response)).await
+        let bytes_max = limits.max_json_response_size;
+        let call = Arc::new(Call { id, intake, bytes_max, last_event: Mutex::default() });
+        if body::media_type(&response) == EVENT_STREAM_MIME_TYPE {
+            self.remember(Arc::clone(&call));
+        }
+        Box::pin(call.read(response)).await
     }
 
     async fn delete_session(
@@ -165,6 +199,21 @@ impl StreamableHttpClient for Transport {
         headers: Headers,
         bytes_max: usize,
     ) -> Result<Events, Failure> {
+        if let Some(event) = last_event.as_deref()
+            && let Some(call) = self.interrupted_at(event)
+        {
+            let request = with_headers(self.client.get(&*uri), headers.clone(), session.as_deref());
+            let response = request.header(HEADER_LAST_EVENT_ID, event).send().await?;
+            let status = response.status();
+            if status.is_success() {
+                return Ok(call.events(response));
+            }
+            if status == StatusCode::TOO_MANY_REQUESTS || status.is_server_error() {
+                let retry_after = header(&response, RETRY_AFTER.as_str());
+                return Err(HttpStatusError::new(status.as_u16(), retry_after).into());
+            }
+            // The library asks once more, because it knows what each refusal means for the session.
+        }
         self.client
             .get_stream_with_max_sse_event_size(uri, session, last_event, token, headers, bytes_max)
             .await
@@ -172,7 +221,7 @@ impl StreamableHttpClient for Transport {
 }
 
 impl Call {
-    async fn read(self, response: Response) -> Result<StreamableHttpPostResponse, Failure> {
+    async fn read(self: Arc<Self>, response: Response) -> Result<StreamableHttpPostResponse, Failure> {
         let (status, session) = (response.status(), header(&response, HEADER_SESSION_ID));
         if matches!(status, StatusCode::ACCEPTED | StatusCode::NO_CONTENT) {
             return Ok(StreamableHttpPostResponse::Accepted);
@@ -220,7 +269,7 @@ impl Call {
         }
     }
 
-    fn events(self, response: Response) -> Events {
+    fn events(self: Arc<Self>, response: Response) -> Events {
         let parser = EventParser::with_limit(self.bytes_max);
         let pieces = stream::unfold(Some((self, response, parser)), |state| async move {
             let (call, mut response, mut parser) = state?;
@@ -228,8 +277,11 @@ impl Call {
                 Ok(piece) => piece?,
                 Err(error) => return Some((vec![Err(SseError::Body(error.into()))], None)),
             };
-            let intake = call.intake.upgrade()?;
-            Some(match call.parse(&intake, &mut parser, &piece).await {
+            let parsed = match call.intake.upgrade() {
+                Some(intake) => call.parse(&intake, &mut parser, &piece).await,
+                None => Err(Error::permanent("timeout", "nobody waits for the result any more")),
+            };
+            Some(match parsed {
                 Ok(events) => (events.into_iter().map(Ok).collect(), Some((call, response, parser))),
                 Err(error) => (vec![Ok(Sse::default().data(call.refusal(&error)))], None),
             })
@@ -253,6 +305,9 @@ impl Call {
             events.push(Sse::default().event(event.name).data(event.data));
         }
         let (id, retry) = parser.take_resumption();
+        if id.is_some() {
+            self.last_event.lock().clone_from(&id);
+        }
         events.push(Sse { id, retry, ..Sse::default() });
         Ok(events)
     }

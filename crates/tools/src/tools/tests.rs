@@ -1,6 +1,6 @@
 use axum::{
     body::Body,
-    http::{StatusCode, header::CONTENT_TYPE},
+    http::{HeaderMap, StatusCode, header::CONTENT_TYPE},
     response::{IntoResponse as _, Response},
 };
 use headroom::Headroom;
@@ -18,7 +18,7 @@ fn streamed(media_type: &'static str, text: String) -> Response {
     ([(CONTENT_TYPE, media_type)], body).into_response()
 }
 
-/// A document, and an MCP server whose tools return it as JSON and as an event.
+/// A document, and an MCP server whose tools return it as JSON, as an event, and on a resumed stream.
 async fn respond(request: String) -> Response {
     let text = "x".repeat(LEN);
     let Ok(request) = request.parse::<Value>() else { return streamed("text/plain", text) };
@@ -29,7 +29,10 @@ async fn respond(request: String) -> Response {
         _ if id.is_null() => return StatusCode::ACCEPTED.into_response(),
         "initialize" => json!({"protocolVersion": params["protocolVersion"], "capabilities": {"tools": {}},
             "serverInfo": {"name": "documents", "version": "1"}}),
-        "tools/list" => json!({"tools": [tool("json"), tool("events")]}),
+        "tools/list" => json!({"tools": [tool("json"), tool("events"), tool("resumed")]}),
+        "tools/call" if params["name"] == "resumed" => {
+            return streamed("text/event-stream", format!("id: {id}\nretry: 1\n\n"));
+        }
         "tools/call" => json!({"content": [{"type": "text", "text": text}]}),
         _ => {
             let error = json!({"jsonrpc": "2.0", "id": id, "error": {"code": -32_601, "message": "unknown"}});
@@ -43,13 +46,20 @@ async fn respond(request: String) -> Response {
     streamed("application/json", message.to_string())
 }
 
+/// The result of the call whose id is that of the last event.
+async fn resume(headers: HeaderMap) -> Response {
+    let id: Value = headers["last-event-id"].to_str().unwrap().parse().unwrap();
+    let result = json!({"content": [{"type": "text", "text": "x".repeat(LEN)}]});
+    let message = json!({"jsonrpc": "2.0", "id": id, "result": result});
+    streamed("text/event-stream", format!("data: {message}\n\n"))
+}
+
 /// Tools that may call a server of this test, and its origin.
 async fn start() -> (Tools, String) {
     let listener = tokio::net::TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
     let origin = format!("http://{}", listener.local_addr().unwrap());
-    tokio::spawn(
-        axum::serve(listener, axum::Router::new().route("/", axum::routing::post(respond))).into_future(),
-    );
+    let routes = axum::Router::new().route("/", axum::routing::post(respond).get(resume));
+    tokio::spawn(axum::serve(listener, routes).into_future());
     let policy = Policy {
         default: AllowList {
             hosts: vec![origin.parse().unwrap()],
@@ -64,7 +74,7 @@ async fn start() -> (Tools, String) {
     (Tools::new(policy, guard, Redactor::default()).unwrap(), origin)
 }
 
-/// Gets the document in one of three ways.
+/// Gets the document in one of four ways.
 async fn fetch(
     (tools, origin): &(Tools, String),
     way: &str,
@@ -91,7 +101,7 @@ fn pool() -> headroom::Pool {
 #[tokio::test]
 async fn a_response_waits_for_memory_and_keeps_it_until_its_intake_is_dropped() {
     let (server, pool) = (start().await, pool());
-    for way in ["http", "json", "events"] {
+    for way in ["http", "json", "events", "resumed"] {
         let (all, intake) = (pool.reserve("b", LEN).await, Arc::new(Intake::new(pool.clone(), "a")));
         let mut fetching = Box::pin(fetch(&server, way, &intake, 2 * LEN));
         while pool.usage().waiting == 0 {
@@ -112,7 +122,7 @@ async fn a_response_waits_for_memory_and_keeps_it_until_its_intake_is_dropped() 
 #[tokio::test]
 async fn a_response_of_unknown_length_ends_at_its_limit() {
     let server = start().await;
-    for way in ["http", "json", "events"] {
+    for way in ["http", "json", "events", "resumed"] {
         let error = fetch(&server, way, &Arc::new(Intake::new(pool(), "a")), LEN / 2).await.unwrap_err();
         assert_eq!((error.code, error.is_transient), ("output_too_large", false), "{way}: {error}");
     }
