@@ -25,6 +25,19 @@ const EVENTS_PAGE_BYTES: usize = 1 << 20;
 /// Events read at a time, each with a value of up to 256 KiB.
 const EVENTS_PER_SCAN: usize = 64;
 
+/// The number of events and the size of their values at which a page ends.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct PageSize {
+    pub(crate) events: usize,
+    pub(crate) bytes: usize,
+}
+
+impl From<usize> for PageSize {
+    fn from(events: usize) -> Self {
+        Self { events, bytes: EVENTS_PAGE_BYTES }
+    }
+}
+
 impl Reads {
     /// A page of events; with `stale`, as this node has them.
     pub async fn list_events(
@@ -47,14 +60,14 @@ impl Reads {
         tenant: &str,
         id: SessionId,
         from: Seq,
-        limit: usize,
+        size: impl Into<PageSize>,
         linearizable: bool,
     ) -> Result<EventPage> {
         // Ends a stream that began before another cluster took over. Its client resumes there.
         if !linearizable && !self.shards.group_of(id)?.is_owned() {
             return Err(ApiError::standby());
         }
-        let page = self.read_events(tenant, id, from, limit, linearizable).await?;
+        let page = self.read_events(tenant, id, from, size, linearizable).await?;
         self.store.until_durable(id).await?;
         Ok(page)
     }
@@ -65,10 +78,10 @@ impl Reads {
         tenant: &str,
         id: SessionId,
         from: Seq,
-        limit: usize,
+        size: impl Into<PageSize>,
         linearizable: bool,
     ) -> Result<EventPage> {
-        let group = self.shards.group_of(id)?;
+        let (group, size) = (self.shards.group_of(id)?, size.into());
         if linearizable {
             self.shards.read(group).await?;
         }
@@ -76,7 +89,7 @@ impl Reads {
         // session gains or loses events during the read, or each of them takes a round trip.
         if group.is_hosted() {
             let latest = group.latest();
-            if let Ok((page, head)) = event_page(&latest, (tenant, id), from, limit)
+            if let Ok((page, head)) = event_page(&latest, (tenant, id), from, size)
                 && latest.session(id).is_some_and(|row| row.head == head)
             {
                 latest.check().map_err(errors::storage)?;
@@ -84,7 +97,7 @@ impl Reads {
             }
         }
         let view = group.session_view(id);
-        let page = event_page(&view, (tenant, id), from, limit);
+        let page = event_page(&view, (tenant, id), from, size);
         view.check().map_err(errors::storage)?;
         Ok(page?.0)
     }
@@ -154,20 +167,20 @@ fn event_page(
     rows: &impl Read,
     (tenant, id): (&str, SessionId),
     from: Seq,
-    limit: usize,
+    size: PageSize,
 ) -> Result<(EventPage, Digest)> {
     let (row, definition) = owned(rows, tenant, id)?;
     let values = Values::new(rows, id, &definition);
-    let limit = limit.clamp(1, EVENTS_PAGE_MAX);
+    let limit = size.events.clamp(1, EVENTS_PAGE_MAX);
     let (mut events, mut next, mut bytes) = (Vec::new(), from, 0);
-    while next < row.next_seq && events.len() < limit && bytes < EVENTS_PAGE_BYTES {
+    while next < row.next_seq && events.len() < limit && bytes < size.bytes {
         let Some(Row::Event(mut event, digest)) = rows.get(&Key::Event(id, next)) else {
             // The removal of a large session takes several commits, and its own row goes last.
             return Err(ApiError::not_found(format!("event {next} of session {id} any more")));
         };
         let chunked = event.data.value().filter(|value| machine::is_chunked(value)).cloned();
         let chunked_len = chunked.as_ref().map_or(0, machine::value_len);
-        if chunked_len >= EVENTS_PAGE_BYTES && !events.is_empty() {
+        if chunked_len >= size.bytes && !events.is_empty() {
             break;
         }
         // A turn is shown in another form than it is stored in.

@@ -26,6 +26,7 @@ use serde_json::{Value, json};
 use workers::{Running, Workers};
 use workflow::SpecCache;
 
+pub(crate) use self::events::PageSize;
 pub use self::filter::Filter;
 use self::steps::{build_steps, step_rows};
 use crate::{

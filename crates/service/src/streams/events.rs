@@ -2,19 +2,18 @@
 
 use std::{sync::Arc, time::Duration};
 
-use api::{
-    ApiError, Result, error,
-    events::{EVENTS_PAGE_MAX, Event},
-};
+use api::{ApiError, Result, error, events::Event};
 use consensus::SessionWatch;
 use futures_util::{Stream, TryStreamExt as _, stream};
 use ids::{Seq, SessionId};
 
 use super::Streams;
-use crate::waits::WaitPermit;
+use crate::{reads::PageSize, waits::WaitPermit};
 
 /// How long a stream waits before it checks for events anyway. Those that arrive in a snapshot wake nobody.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// A stream keeps its page for as long as its client does not read, so it reads no further ahead than takes no lease.
+const PAGE: PageSize = PageSize { events: 100, bytes: headroom::FREE_BYTES };
 
 /// The events of a session from a sequence number on. It counts as a waiting request until it is dropped.
 #[derive(Debug)]
@@ -83,7 +82,7 @@ impl EventStream {
             if *self.streams.stopping.borrow() {
                 return Err(ApiError::stopping());
             }
-            match self.streams.reads.events(&self.tenant, self.id, self.next, EVENTS_PAGE_MAX, false).await {
+            match self.streams.reads.events(&self.tenant, self.id, self.next, PAGE, false).await {
                 // No other region has them yet.
                 Err(error) if error.code == error::NOT_COPIED && self.follow => {}
                 Err(error) => return Err(error),
