@@ -169,9 +169,11 @@ fn direct(role: &str, mut body: Object) -> Result<((WorkflowRef, Payload), bool)
 }
 
 fn too_dense(name: &str) -> ApiError {
-    let limit = workflow::footprint::BYTES_MAX;
+    let limit = workflow::footprint::BYTES_MAX >> 20;
     let detail = format!(
-        "{name}: decoding it would take more than the limit of {limit} bytes of memory: send fewer elements"
+        "{name}: it has to be decoded, and the request has too many JSON elements for the limit on that \
+         ({limit} MiB of memory, and at most 1 MiB plus 99 times its size): send fewer elements, or send the data as \
+         text in one message"
     );
     ApiError::new(error::TOO_LARGE, detail)
 }
