@@ -1,7 +1,8 @@
 //! The body of a request: limits its pauses, and discards the rest of one that was answered early.
 //!
 //! Closing a socket with unread bytes resets the connection, and many clients read nothing before they have sent
-//! everything. They would see a broken pipe instead of the refusal. HTTP/2 can end a single stream, and needs no help.
+//! everything. They would see a broken pipe instead of the refusal. After a small body, their next request would find
+//! the connection closed. HTTP/2 can end a single stream, and needs no help.
 
 use std::{
     future::poll_fn,
@@ -21,8 +22,6 @@ use tower_http::timeout::TimeoutBody;
 
 /// How long a refused client may go on sending.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
-/// The buffers of the sockets take a body of this size, whether or not it is read.
-const UNDRAINED_BYTES_MAX: u64 = 16 << 10;
 
 /// Prepares the body of a request for its handler.
 pub(super) fn wrap(request: Request<Incoming>, pause_max: Duration) -> Request<Body> {
@@ -30,7 +29,7 @@ pub(super) fn wrap(request: Request<Incoming>, pause_max: Duration) -> Request<B
         return request.map(Body::new);
     }
     let missing = request.body().size_hint().exact();
-    let drains = request.version() <= Version::HTTP_11 && missing.is_none_or(|len| len > UNDRAINED_BYTES_MAX);
+    let drains = request.version() <= Version::HTTP_11;
     // A client that expects `100 Continue` sends nothing until the body is read.
     let is_arriving = !request.headers().contains_key(header::EXPECT);
     request.map(|body| {
@@ -78,6 +77,7 @@ impl Drop for RequestBody {
     fn drop(&mut self) {
         if self.drains
             && self.is_arriving
+            && self.missing != Some(0)
             && let Ok(runtime) = Handle::try_current()
         {
             let mut body = std::mem::take(&mut self.body);

@@ -120,3 +120,15 @@ async fn a_url_that_is_too_long_is_refused_with_its_limit() {
         assert_eq!(body.contains("the URL exceeds the limit of 65534 bytes"), status == "414", "{body}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_connection_outlives_a_refusal_that_came_before_a_small_body() {
+    let (_server, mut client) = Server::connect();
+    client.write_all(b"POST /none HTTP/1.1\r\nhost: a\r\ncontent-length: 2\r\n\r\n").await.unwrap();
+    sleep(Duration::from_secs(1)).await;
+    client.write_all(b"{}").await.unwrap();
+    request(&mut client, "/none").await;
+    let mut responses = String::new();
+    client.read_to_string(&mut responses).await.unwrap();
+    assert_eq!(responses.matches("HTTP/1.1 404").count(), 2, "{responses}");
+}
