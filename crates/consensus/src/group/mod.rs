@@ -9,6 +9,7 @@ pub(crate) mod copies;
 mod disk;
 pub(crate) mod effects;
 mod failover;
+mod heartbeats;
 pub(crate) mod history;
 pub(crate) mod leadership;
 pub(crate) mod members;

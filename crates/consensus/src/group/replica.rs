@@ -13,11 +13,14 @@ use ids::ShardId;
 use machine::Read as _;
 use openraft::{Config, SnapshotPolicy, async_runtime::watch::WatchReceiver as _};
 use storage::{Directory, LogDb, ShardLog, StateDb};
-use tokio::sync::{mpsc, watch};
+use tokio::{
+    sync::{mpsc, watch},
+    time::Instant,
+};
 
 use super::{
     batcher::{Batcher, Proposal, ShardTime, TransferRequest},
-    leadership,
+    heartbeats, leadership,
     repair::{Damage, Repair},
 };
 use crate::{
@@ -43,6 +46,8 @@ pub(crate) struct Host {
     pub(crate) links: Links,
     pub(crate) clock: Arc<ClusterClock>,
     pub(crate) anchor: Option<Anchor>,
+    /// From when the heartbeats of all shards are timed.
+    pub(crate) first_heartbeat: Instant,
     /// Why writes are stopped, if they are.
     pub(crate) stopped: watch::Receiver<Option<Stop>>,
     /// Whether the cluster has a [`Layout`], without which every node hosts every shard.
@@ -117,6 +122,7 @@ impl Replica {
         };
         let (raft, machine) =
             start_raft((network, log_store), (host, effects), damage.as_ref(), tombstone).await?;
+        tokio::spawn(heartbeats::send(raft.clone(), host.first_heartbeat, host.options.heartbeat));
         let (proposals, queued_proposals) = mpsc::channel(PROPOSALS_LEN);
         let (transfers, queued_transfers) = mpsc::channel(TRANSFERS_LEN);
         let identity = host.directory.identity();
@@ -227,6 +233,8 @@ fn raft_config(heartbeat: Duration, (entries_kept, bytes_kept): (u64, Option<u64
     Config {
         cluster_name: "orchestra".into(),
         heartbeat_interval: heartbeat,
+        // `heartbeats::send` is the timer.
+        enable_tick: false,
         // A follower waits for the maximum, then for a random time between the two, before it asks for votes.
         election_timeout_min: 3 * heartbeat,
         election_timeout_max: u64::from(leadership::LEASE_HEARTBEATS) * heartbeat,

@@ -25,7 +25,12 @@ impl<T: Message> Batches<T> {
     pub(super) async fn next(&mut self) -> Option<Vec<T>> {
         let first = match self.next.take() {
             Some(message) => message,
-            None => self.queue.recv().await?,
+            None => {
+                let first = self.queue.recv().await?;
+                // Other shards that were woken at the same instant are about to queue theirs.
+                tokio::task::yield_now().await;
+                first
+            }
         };
         let mut bytes = first.encoded_len();
         let mut batch = vec![first];

@@ -14,7 +14,7 @@ use keyring::Ring;
 use machine::Read as _;
 use parking_lot::RwLock;
 use storage::{Directory, LogDb, LogOptions, StateDb, StateOptions};
-use tokio::sync::watch;
+use tokio::{sync::watch, time::Instant};
 
 use super::{Error, Node, NodeOptions, RESTORED_KEY};
 use crate::{
@@ -131,6 +131,7 @@ impl Node {
             options: options.clone(),
             log: Arc::clone(&log),
             has_layout: watch::Sender::new(false),
+            first_heartbeat: Instant::now(),
             hurry: service.reports.hurry.clone(),
             state: Arc::clone(&state),
             links: links.clone(),
