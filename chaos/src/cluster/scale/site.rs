@@ -200,7 +200,7 @@ impl<'a> Site<'a> {
         });
         are_spread.await.with_context(|| last.to_string())?;
         let nodes = members.len();
-        ensure!(nodes <= ZONES || shards >= 2 * nodes, "{nodes} nodes have only {shards} shards");
+        ensure!(nodes <= ZONES || shards > 2 * nodes, "{nodes} nodes have only {shards} shards");
         ledger::check_under_load(&self.cluster.urls(), self.load).boxed_local().await?;
         self.note(format!("{stage}: {shards} shards, {} sessions", self.load.acknowledged().len()));
         Ok(())

@@ -11,6 +11,8 @@ use testkit::{Cluster, binary, wait_until};
 use crate::fixture::TIMEOUT;
 
 const KEY_SHARDS: u16 = 2;
+/// Two for each node, and shard 0.
+const SHARDS: usize = 2 * NODES + 1;
 const NODES: usize = 3;
 const WAITS: &str = "name: w\nsteps:\n  - {id: gate, wait: {signal: go}}\n  - {id: last, value: input.n}\n";
 
@@ -100,7 +102,7 @@ async fn an_encrypted_backup_in_parts_is_restored_onto_another_number_of_nodes()
     let path = at.join("store/backups").join(created["id"].as_str().unwrap()).join("manifest.json");
     let manifest: Value = serde_json::from_slice(&std::fs::read(&path).unwrap()).unwrap();
     let count = |field: &str| manifest[field].as_array().unwrap().len();
-    assert_eq!((count("parts"), count("shards")), (NODES, 2 * NODES), "{manifest}");
+    assert_eq!((count("parts"), count("shards")), (NODES, SHARDS), "{manifest}");
     run(at, 0, "backup verify --from store --master file:master");
 
     let restore = "backup restore --from store --master file:master --data-dir new/node-0/data";
@@ -174,7 +176,7 @@ async fn a_recovery_takes_each_shard_from_its_survivor_and_refuses_to_lose_one()
     assert!(alone["warnings"].to_string().contains("all its data is lost"), "{alone}");
 
     let report = run_json(at, &format!("{recover} --from old/node-2/data"));
-    assert_eq!((&report["warnings"], report["shards"].as_array().unwrap().len()), (&json!([]), 2 * NODES));
+    assert_eq!((&report["warnings"], report["shards"].as_array().unwrap().len()), (&json!([]), SHARDS));
     std::fs::create_dir_all(at.join("new/node-0")).unwrap();
     std::fs::rename(at.join("old/node-0/data"), at.join("new/node-0/data")).unwrap();
     let cluster = Cluster::start(&at.join("new"), 2, &config()).await.unwrap();

@@ -143,13 +143,13 @@ async fn a_standby_copies_appended_shards_and_hashes_keys_like_its_owner() {
     let temp = tempfile::tempdir().unwrap();
     let (here, there) = (addresses(2), addresses(1));
     let owner = start(&temp.path().join("a"), (2, &here), "", "shards = 3").await;
-    assert_eq!(hosted(&owner, 0).await.len(), 4, "two shards for each node");
+    assert_eq!(hosted(&owner, 0).await.len(), 5, "two shards for each node, and shard 0");
     Api::new(&owner.url(0)).unwrap().apply(WORK).await.unwrap();
     let sessions = start_sessions(&owner, 0..20).await;
 
     let standby = start(&temp.path().join("b"), (1, &there), &partner(&here), "standby = true").await;
     until_equal(&owner, &standby).await;
     hand_over(&owner, &standby).await;
-    assert_eq!(status(&standby).await["shards"].as_array().unwrap().len(), 4);
+    assert_eq!(status(&standby).await["shards"].as_array().unwrap().len(), 5);
     check_sessions(&standby, &sessions).await;
 }

@@ -126,7 +126,7 @@ async fn upgrade_and_grow(nodes: usize, grown: usize) {
     let (after, status) = (voters(&cluster).await, cluster.status(0).await.unwrap());
     assert_eq!(
         (after.len(), &status["placement"]["key_shards"]),
-        (2 * grown, &json!(KEY_SHARDS)),
+        (2 * grown + 1, &json!(KEY_SHARDS)),
         "{status}"
     );
     assert!(after.values().all(|voters| voters.len() == nodes), "{status}");

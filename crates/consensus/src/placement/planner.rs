@@ -28,7 +28,8 @@ const INTERVAL: Duration = Duration::from_millis(200);
 const FAILURE_PAUSE: Duration = Duration::from_secs(1);
 /// How long the planner waits for one change of shard 0.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(15);
-/// Number of shards that a cluster with more nodes than replicas has per node, at least.
+/// Number of shards that a cluster with more nodes than replicas has per node, at least. Shard 0 takes no new sessions
+/// there, so it does not count.
 const SHARDS_PER_NODE: usize = 2;
 /// Maximum number of shards that are founded together.
 const FOUNDED_MAX: usize = 16;
@@ -39,7 +40,7 @@ pub(super) fn missing_shards(catalog: &Group, layout: &Layout, census: &Census) 
     if catalog.has_copies() || nodes <= census.replicas {
         return 0;
     }
-    (SHARDS_PER_NODE * nodes).min(SHARDS_MAX.into()).saturating_sub(layout.known_shards().into())
+    (SHARDS_PER_NODE * nodes + 1).min(SHARDS_MAX.into()).saturating_sub(layout.known_shards().into())
 }
 
 pub(crate) struct Planner {

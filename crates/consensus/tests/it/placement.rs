@@ -64,13 +64,13 @@ async fn a_cluster_grows_and_shrinks_without_losing_a_row() {
     cluster.add().await;
     until_settled(&cluster).await;
     for node in cluster.running() {
-        assert_eq!((node.groups().len(), count_sessions(node).await), (10, 300));
+        assert_eq!((node.groups().len(), count_sessions(node).await), (11, 300));
         assert!(
             node.groups()
                 .values()
                 .all(|group| group.voters().len() == 3 && group.latest().shard().machine_version == 5)
         );
-        until("it has only its share", || (6..=7).contains(&node.groups().hosted().count())).await;
+        until("it has only its share", || node.groups().hosted().count() == 7).await;
         until("the rest is deleted", || {
             node.groups().values().all(|group| group.is_hosted() || is_deleted(group))
         })
@@ -89,7 +89,7 @@ async fn a_cluster_grows_and_shrinks_without_losing_a_row() {
     }
     until_settled(&cluster).await;
     for node in cluster.running() {
-        until("it has every shard", || node.groups().hosted().count() == 10).await;
+        until("it has every shard", || node.groups().hosted().count() == 11).await;
         assert_eq!(count_sessions(node).await, 300);
     }
     let refused = cluster.node(2).remove_node(NodeId(4), false).await;
