@@ -119,11 +119,19 @@ impl<'a> Site<'a> {
         let load = Heavy::ALL[usize::try_from(self.seed % Heavy::ALL.len() as u64)?];
         let (http, url, accepted) = (&self.http, self.urls[node].as_str(), RefCell::default());
         let until = Instant::now() + LARGE_WORK;
-        let running = self.heavy.run(load, (http, url), HOLD, &accepted).boxed_local();
-        tokio::time::timeout_at(until, running)
-            .await
-            .unwrap_or(Ok(()))
-            .with_context(|| format!("{load:?}"))?;
+        // On a slow machine, even the first of many large uploads may take longer.
+        let has_lasted = async {
+            tokio::time::sleep_until(until).await;
+            let first = async || {
+                sessions_of(http, url, Heavy::WORKFLOW).await?.pop_first().context("none has started")
+            };
+            eventually(first).await.map(drop)
+        };
+        let ended = tokio::select! {
+            ended = self.heavy.run(load, (http, url), HOLD, &accepted).boxed_local() => ended,
+            ended = has_lasted => ended,
+        };
+        ended.with_context(|| format!("{load:?}"))?;
         tokio::time::sleep_until(until).await;
         let listed = eventually(async || {
             let listed = sessions_of(http, url, Heavy::WORKFLOW).await?;
