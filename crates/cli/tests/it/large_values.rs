@@ -239,11 +239,17 @@ async fn stalled_readers_hold_neither_threads_nor_values() {
     let node = Fixture::start("").await;
     // More than the buffers of two sockets take.
     let id = node.start_inline(&echo(), &json!("x".repeat(16 << 20))).await;
-    let threads = process_status(&node, "Threads:");
-    let _values = stalled_readers(&node, &format!("/v1/sessions/{id}/events/0/value"), "*/*", READERS).await;
-    // Threads that have nothing to do end after some seconds.
-    let has_few = async || (process_status(&node, "Threads:") < threads + READERS / 2).then_some(());
-    wait_until("the readers to hold no threads", TIMEOUT, has_few).await.unwrap();
+    // Idle threads stay as long as periodic work goes round among them, so their number says nothing. But readers that
+    // held threads would need new ones in every round.
+    let (path, mut values) = (format!("/v1/sessions/{id}/events/0/value"), Vec::new());
+    loop {
+        let threads = process_status(&node, "Threads:");
+        values.extend(stalled_readers(&node, &path, "*/*", READERS).await);
+        if process_status(&node, "Threads:") < threads + READERS / 2 {
+            break;
+        }
+        assert!(values.len() < 6 * READERS, "{} readers hold more than {threads} threads", values.len());
+    }
 
     let before = process_status(&node, "VmRSS:");
     let _events =
