@@ -2,6 +2,7 @@
 
 use std::ops::RangeInclusive;
 
+use ids::SessionId;
 use machine::{QueueLimit, limits::NAME_BYTES_MAX};
 use schemars::{JsonSchema, json_schema};
 use serde::{Deserialize, Serialize};
@@ -11,6 +12,7 @@ use crate::{
     error::{ApiError, Result},
     number::WholeNumber,
     operations::Operation,
+    text::Text,
 };
 
 /// Periods of rate limits: a second to a day.
@@ -24,7 +26,7 @@ pub const LIST_WORKERS: Endpoint<(), (), WorkerList> = Endpoint::new(Operation::
 });
 
 /// Lists the tenant's queues.
-pub const LIST: Endpoint<(), (), QueueList> = Endpoint::new(Operation::ListQueues, |doc| {
+pub const LIST: Endpoint<QueuesQuery, (), QueueList> = Endpoint::new(Operation::ListQueues, |doc| {
     doc.summary("List the queues that have workers, tasks or a limit");
 });
 
@@ -42,6 +44,9 @@ pub(crate) const ENDPOINTS: &[&dyn Describe] = &[&LIST_WORKERS, &LIST, &SET];
 pub struct WorkerList {
     /// The workers of all nodes that responded.
     pub workers: Vec<Worker>,
+    /// Nodes that did not respond, so that their workers are missing.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub nodes_missing: Vec<u64>,
     /// At a router: the regions that take no requests, and are left out.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub missing_regions: Vec<String>,
@@ -67,11 +72,32 @@ pub struct Worker {
     pub region: Option<String>,
 }
 
+/// Selects a page of the stranded sessions of each queue.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct QueuesQuery {
+    /// The `next_cursor` of a queue on the previous page.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<Text<SessionId>>")]
+    pub cursor: Option<String>,
+}
+
+impl QueuesQuery {
+    /// The session after which the page begins.
+    pub fn after(&self) -> Result<Option<SessionId>> {
+        let after = self.cursor.as_deref().map(str::parse).transpose();
+        after.map_err(|_| ApiError::invalid("cursor: expected the `next_cursor` of a previous page"))
+    }
+}
+
 /// The queues of a tenant.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct QueueList {
     /// Every queue with workers, tasks or a limit, sorted by name. A router adds up all regions.
     pub queues: Vec<Queue>,
+    /// Nodes that did not respond, so that their workers and tasks are missing.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub nodes_missing: Vec<u64>,
     /// At a router: the regions that take no requests, and are left out.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub missing_regions: Vec<String>,
@@ -99,9 +125,23 @@ pub struct Queue {
     /// No more than `limit` tasks are handed out within any period of this many milliseconds; null for any rate.
     #[schemars(range(min = *PERIOD_MS.start(), max = *PERIOD_MS.end()))]
     pub per_ms: Option<u32>,
-    /// If no worker serves the queue: ids of the sessions whose tasks wait in it, at most 100 per node.
+    /// If no worker serves the queue: a page of the sorted ids of the sessions whose tasks wait in it.
     #[serde(default)]
     pub stranded: Vec<String>,
+    /// Present if more stranded sessions may follow: the `cursor` of their page.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub next_cursor: Option<String>,
+}
+
+impl Queue {
+    /// Adds the stranded sessions of a node or a region. The page ends where the first of their pages does.
+    pub fn add_stranded(&mut self, sessions: impl IntoIterator<Item = String>, next_cursor: Option<String>) {
+        self.next_cursor = self.next_cursor.take().into_iter().chain(next_cursor).min();
+        self.stranded.extend(sessions);
+        self.stranded.retain(|session| self.next_cursor.as_ref().is_none_or(|last| session <= last));
+        self.stranded.sort_unstable();
+        self.stranded.dedup();
+    }
 }
 
 /// The new limit of a queue.
@@ -147,4 +187,19 @@ fn number(field: &str, value: &WholeNumber, range: RangeInclusive<u32>) -> Resul
     let invalid =
         || ApiError::invalid(format!("{field}: expected {} to {}, or null", range.start(), range.end()));
     number.filter(|number| range.contains(number)).ok_or_else(invalid)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_page_of_stranded_sessions_ends_with_the_shortest_part() {
+        let mut queue = Queue::default();
+        for (sessions, cursor) in [(["b", "f"], Some("f")), (["a", "d"], Some("d")), (["c", "e"], None)] {
+            queue.add_stranded(sessions.map(str::to_owned), cursor.map(str::to_owned));
+        }
+        assert_eq!(queue.stranded, ["a", "b", "c", "d"]);
+        assert_eq!(queue.next_cursor.as_deref(), Some("d"));
+    }
 }

@@ -42,6 +42,11 @@ BREAKS = (
     Break("Import `workers.proto`", findings=(" by way of orchestra/v1/tasks.proto is gone",)),
     Break("Take and restore it with this release's", findings=("response 201.database may be absent now",)),
     Break("For probes, use `node_availability`", findings=("label node of orchestra_uptime_total is gone",)),
+    Break("Repeat them after `Retry-After`"),
+    Break("Read it without long pauses"),
+    Break("Set a higher `limits.steps`"),
+    Break("Split it into several steps"),
+    Break("Delete unused ones, or start them inline"),
 )
 
 

@@ -11,9 +11,9 @@ use api::{
     queues::{Queue, QueueList, SetQueueRequest, Worker, WorkerList},
 };
 use consensus::Group;
-use ids::ShardId;
+use ids::{SessionId, ShardId};
 use machine::{Command, Key, NodeKind, QueueLimit, Read, limits::NAME_BYTES_MAX};
-use workers::{QueueKey, TaskId, WorkerEntry, Workers};
+use workers::{QueueKey, STRANDED_MAX, TaskId, WorkerEntry, Workers};
 
 use crate::{demand, errors, shards::Shards, world};
 
@@ -106,28 +106,33 @@ impl Queues {
     /// Lists the tenant's workers at every node that responds.
     pub async fn list_workers(&self, tenant: &str) -> WorkerList {
         let mut workers = Vec::new();
-        for (node, listing) in self.workers.list().await {
+        let (listings, nodes_missing) = self.workers.list(None).await;
+        for (node, listing) in listings {
             for worker in listing.workers.into_iter().filter(|worker| worker.tenant == tenant) {
                 let WorkerEntry { name, queues, capacity, busy, silent_ms, .. } = worker;
                 workers.push(Worker { name, silent_ms, queues, capacity, busy, node: node.0, region: None });
             }
         }
-        WorkerList { workers, missing_regions: Vec::new() }
+        WorkerList { workers, nodes_missing, missing_regions: Vec::new() }
     }
 
-    /// Lists every queue of the tenant that has workers, tasks or a limit.
+    /// Lists every queue of the tenant that has workers, tasks or a limit, with the stranded sessions that follow
+    /// `after`.
     ///
     /// # Errors
     ///
     /// The limits cannot be read.
-    pub async fn list(&self, tenant: &str) -> Result<QueueList> {
+    pub async fn list(&self, tenant: &str, after: Option<SessionId>) -> Result<QueueList> {
         let mut queues: BTreeMap<String, Queue> = BTreeMap::new();
-        for (_, listing) in self.workers.list().await {
+        let (listings, nodes_missing) = self.workers.list(after).await;
+        for (_, listing) in listings {
             for entry in listing.queues.into_iter().filter(|entry| entry.tenant == tenant) {
                 let queue = queues.entry(entry.queue).or_default();
                 queue.waiting += entry.waiting;
                 queue.running += entry.running;
-                queue.stranded.extend(entry.stranded.into_iter().flatten());
+                let stranded = entry.stranded.unwrap_or_default();
+                let next_cursor = stranded.last().filter(|_| stranded.len() >= STRANDED_MAX).cloned();
+                queue.add_stranded(stranded, next_cursor);
             }
             for worker in listing.workers.into_iter().filter(|worker| worker.tenant == tenant) {
                 for name in worker.queues {
@@ -148,6 +153,7 @@ impl Queues {
         }
         Ok(QueueList {
             queues: queues.into_iter().map(|(name, queue)| Queue { queue: name, ..queue }).collect(),
+            nodes_missing,
             missing_regions: Vec::new(),
         })
     }

@@ -97,6 +97,7 @@ impl Sessions {
         });
         let steering = Arc::new(Steering {
             names: starts.names.clone(),
+            overload: starts.overload.clone(),
             shards: shards.clone(),
             store: store.clone(),
             workflows: Arc::clone(&workflows),

@@ -33,7 +33,7 @@ mod unsent;
 
 pub use delivery::Delivery;
 pub use dispatch::{Running, redispatch, until_durable};
-pub use listing::{Listing, QueueEntry, WorkerEntry};
+pub use listing::{Listing, QueueEntry, STRANDED_MAX, WorkerEntry};
 pub use matching::{Ended, Lease, Matching, OfferResult, Placement, Rank, Slot, Start, resolution};
 pub use pool::{Connection, Hello, Pool, ToWorker};
 pub use service::{Load, Workers};

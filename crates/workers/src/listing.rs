@@ -4,6 +4,9 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+/// Maximum number of stranded sessions that a leader lists for each queue.
+pub const STRANDED_MAX: usize = 100;
+
 /// The workers and queues of all tenants at one node.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Listing {
@@ -43,6 +46,6 @@ pub struct QueueEntry {
     pub waiting: u64,
     /// Number of tasks that workers are running.
     pub running: u64,
-    /// Ids of some of the waiting sessions, if no worker serves the queue.
+    /// The lowest ids of the waiting sessions, up to [`STRANDED_MAX`], if no worker serves the queue.
     pub stranded: Option<BTreeSet<String>>,
 }

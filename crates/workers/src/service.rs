@@ -166,10 +166,8 @@ impl Workers {
                 self.matching.output(&output);
                 done
             }
-            question::Body::List(_) => {
-                let listing = Listing { workers: self.pool.list(), queues: self.matching.list() };
-                answer::Body::List(serde_json::to_vec(&listing).unwrap_or_default().into())
-            }
+            question::Body::List(_) => self.listing(None),
+            question::Body::ListAfter(after) => self.listing(after.parse().ok()),
             // The layers above answer these.
             question::Body::Running(_)
             | question::Body::Transfer(_)
@@ -201,15 +199,34 @@ impl Workers {
         self.matching.stranded()
     }
 
-    /// The workers and queues of all reachable nodes.
-    pub async fn list(&self) -> Vec<(NodeId, Listing)> {
-        self.list_within(REQUEST_TIMEOUT).await
+    fn listing(&self, after: Option<SessionId>) -> answer::Body {
+        let listing = Listing { workers: self.pool.list(), queues: self.matching.list(after) };
+        answer::Body::List(serde_json::to_vec(&listing).unwrap_or_default().into())
+    }
+
+    /// The workers and queues of all reachable nodes, with the stranded sessions that follow `after`, and the numbers
+    /// of the other nodes.
+    pub async fn list(&self, after: Option<SessionId>) -> (Vec<(NodeId, Listing)>, Vec<u64>) {
+        let mut silent = self.peers.nodes();
+        let listings = self.gather(after, REQUEST_TIMEOUT).await;
+        for (node, _) in &listings {
+            silent.remove(node);
+        }
+        (listings, silent.into_iter().map(|node| node.0).collect())
     }
 
     /// The workers and queues of the nodes that respond in time.
     pub async fn list_within(&self, timeout: Duration) -> Vec<(NodeId, Listing)> {
+        self.gather(None, timeout).await
+    }
+
+    async fn gather(&self, after: Option<SessionId>, timeout: Duration) -> Vec<(NodeId, Listing)> {
         let lists = self.peers.nodes().into_iter().map(|node| async move {
-            let response = request(&self.peers, node, question::Body::List(Empty {}));
+            let body = match after {
+                Some(after) => question::Body::ListAfter(after.to_string()),
+                None => question::Body::List(Empty {}),
+            };
+            let response = request(&self.peers, node, body);
             let response = tokio::time::timeout(timeout, response).await;
             let Ok(Ok(answer::Body::List(list))) = response else { return None };
             Some((node, serde_json::from_slice(&list).ok()?))

@@ -165,6 +165,22 @@ impl<Query: Serialize, Body: Serialize, Output: DeserializeOwned> Call<'_, Query
         Reply::read(self.response().await?).await
     }
 
+    /// Sends a request again for as long as an overloaded node refuses it, which has no effect.
+    pub(crate) async fn send_when_admitted(&self) -> anyhow::Result<Reply<Output>> {
+        let mut has_warned = false;
+        loop {
+            let error = match self.send().await {
+                Ok(reply) => return Ok(reply),
+                Err(error) => error,
+            };
+            let Some(pause) = overload_pause(&error) else { return Err(error) };
+            if !std::mem::replace(&mut has_warned, true) {
+                warn(&format!("waiting: {error}"));
+            }
+            tokio::time::sleep(pause).await;
+        }
+    }
+
     /// Sends a request, and retries it while the node is unavailable or overloaded. Only for idempotent requests.
     pub(crate) async fn send_with_retries(&self) -> anyhow::Result<Reply<Output>> {
         let began = tokio::time::Instant::now();

@@ -83,7 +83,12 @@ pub(super) async fn send(client: &Client, records: Records, format: Format) -> a
                 progress.json["session"].take()
             })
         } else {
-            client.call(&IMPORT).bytes("application/json", body).send().await.map(|reply| reply.json)
+            client
+                .call(&IMPORT)
+                .bytes("application/json", body)
+                .send_when_admitted()
+                .await
+                .map(|reply| reply.json)
         };
         let problem = sent.as_ref().err().and_then(|error| error.downcast_ref::<Problem>());
         is_refused = problem.is_some_and(|problem| ["conflict", "locked"].contains(&problem.code.as_str()));

@@ -1,6 +1,7 @@
 //! Helps to read all pages of a list.
 
 use api::{
+    queues::{self, QueueList, QueuesQuery},
     sessions::{DESCRIBE, DescribeQuery, Description},
     workflows::{self, WorkflowList},
 };
@@ -35,6 +36,28 @@ pub(super) async fn workflows(client: &Client) -> anyhow::Result<Reply<WorkflowL
     all.sort_by_key(|workflow| workflow["built_in"] == true);
     (first.json["workflows"], first.json["next_cursor"]) = (all.into(), Value::Null);
     Reply::from_json(first.json)
+}
+
+/// All queues, each with all its stranded sessions.
+pub(super) async fn queues(client: &Client) -> anyhow::Result<QueueList> {
+    let mut all = client.call(&queues::LIST).send().await?.body;
+    for queue in &mut all.queues {
+        while let Some(cursor) = queue.next_cursor.take() {
+            let query = QueuesQuery { cursor: Some(cursor) };
+            let page = client.call(&queues::LIST).query(&query).send().await?.body;
+            all.nodes_missing.extend(page.nodes_missing);
+            all.missing_regions.extend(page.missing_regions);
+            if let Some(next) = page.queues.into_iter().find(|next| next.queue == queue.queue) {
+                queue.stranded.extend(next.stranded);
+                queue.next_cursor = next.next_cursor;
+            }
+        }
+    }
+    all.nodes_missing.sort_unstable();
+    all.nodes_missing.dedup();
+    all.missing_regions.sort_unstable();
+    all.missing_regions.dedup();
+    Ok(all)
 }
 
 /// The description of a session, with all steps that run or wait.

@@ -258,7 +258,7 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
         }
         Command::Fork { id, at, remote } => {
             let body = ForkRequest { at: at.map(Into::into) };
-            let forked = remote.client()?.call(&FORK).path(id).body(&body).send().await?;
+            let forked = remote.client()?.call(&FORK).path(id).body(&body).send_when_admitted().await?;
             match remote.output {
                 Format::Json => print_json(&forked.json),
                 Format::Table | Format::Markdown => line(text(&forked.body.id)),

@@ -22,6 +22,7 @@ use super::{
     arguments::duration,
     mcp_servers::McpServers,
     merged::{in_region, warn_of_missing},
+    pages,
 };
 use crate::{
     Remote,
@@ -48,8 +49,8 @@ pub(crate) enum Command {
         #[command(flatten)]
         remote: Remote,
     },
-    /// List the sessions whose tasks wait in a queue without workers, up to 100 per queue and node. Exit code 4 if
-    /// there are any, or if a region behind a router does not answer.
+    /// List the sessions whose tasks wait in a queue without workers. Exit code 4 if there are any, or if a node or a
+    /// region behind a router does not answer.
     Stranded {
         #[command(flatten)]
         remote: Remote,
@@ -140,26 +141,27 @@ struct Stranded<'a> {
     session: &'a str,
 }
 
+fn warn_of_silent(nodes: &[u64]) {
+    for node in nodes {
+        warn(&format!("node {node} does not answer: its workers and tasks are missing"));
+    }
+}
+
 async fn stranded(remote: &Remote) -> anyhow::Result<ExitCode> {
-    let QueueList { queues, missing_regions } = remote.client()?.call(&queues::LIST).send().await?.body;
+    let QueueList { queues, nodes_missing, missing_regions } = pages::queues(&remote.client()?).await?;
     warn_of_missing(&missing_regions, "queues");
+    warn_of_silent(&nodes_missing);
     let mut stranded = Vec::new();
     for queue in &queues {
         stranded.extend(queue.stranded.iter().map(|session| Stranded { queue: &queue.queue, session }));
-        let (named, waiting) = (queue.stranded.len() as u64, queue.waiting);
-        if (1..waiting).contains(&named) {
-            let name = text(&queue.queue);
-            warn(&format!(
-                "{waiting} tasks wait in queue {name}; the {named} sessions listed may not be all"
-            ));
-        }
     }
     match remote.output {
         Format::Json => json(&serde_json::json!({"stranded": stranded})),
         _ if stranded.is_empty() => line("every queue with tasks has a worker"),
         _ => table(&["queue", "session"], stranded.iter().map(|task| [text(task.queue), text(task.session)])),
     }
-    Ok(ExitCode::from(if stranded.is_empty() && missing_regions.is_empty() { 0 } else { 4 }))
+    let is_whole = nodes_missing.is_empty() && missing_regions.is_empty();
+    Ok(ExitCode::from(if stranded.is_empty() && is_whole { 0 } else { 4 }))
 }
 
 async fn set_limit(
@@ -196,6 +198,10 @@ async fn list(remote: &Remote) -> anyhow::Result<ExitCode> {
     let workers = client.call(&queues::LIST_WORKERS).send().await?;
     let queues = client.call(&queues::LIST).send().await?;
     warn_of_missing(&queues.body.missing_regions, "workers and queues");
+    let mut silent = [&workers.body.nodes_missing[..], &queues.body.nodes_missing[..]].concat();
+    silent.sort_unstable();
+    silent.dedup();
+    warn_of_silent(&silent);
     if remote.output == Format::Json {
         let responses = [&workers.json, &queues.json].into_iter().filter_map(Value::as_object);
         json(&responses.flat_map(Map::clone).collect::<Map<_, _>>());

@@ -4,12 +4,13 @@ use futures_util::{StreamExt as _, stream};
 use proto::api::{ListWorkflowsRequest, session_service_client::SessionServiceClient};
 use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
-use testkit::wait_until;
+use testkit::{Cluster, wait_until};
 
 use crate::{
     fixture::{Fixture, TIMEOUT},
     grpc::connect,
     large_histories::orchestra,
+    workers::one_task,
 };
 
 fn texts(list: &Value, field: &str) -> Vec<String> {
@@ -111,4 +112,38 @@ async fn the_request_around_a_value_does_not_count_towards_its_depth() {
     let output =
         orchestra(&node, &["start", "--workflow", "echo", "--input", &nested(127), "--wait"]).unwrap();
     assert!(output.split_whitespace().collect::<String>().contains(&nested(127)), "{output}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stranded_sessions_have_a_cursor() {
+    let node = Fixture::start("").await;
+    let mut ids = Vec::new();
+    for _ in 0..105 {
+        ids.push(node.start_inline(&one_task(), &json!(7)).await);
+    }
+    ids.sort_unstable();
+    let queue = async |query: &str| node.get(&format!("/v1/queues{query}")).await.1["queues"][0].clone();
+    let full = async || Some(queue("").await).filter(|queue| queue["waiting"] == 105);
+    let first = wait_until("all tasks to wait", TIMEOUT, full).await.unwrap();
+    assert_eq!(first["stranded"], json!(ids[..100]));
+    let last = queue(&format!("?cursor={}", first["next_cursor"].as_str().unwrap())).await;
+    assert_eq!((&last["stranded"], last.get("next_cursor")), (&json!(ids[100..]), None));
+    assert!(node.get("/v1/queues?cursor=7").await.0.is_client_error());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lists_of_workers_and_queues_name_a_silent_node() {
+    let temp = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(temp.path(), 3, "[node]\nshards = 1\n").await.unwrap();
+    let leader = cluster.until_leader(0).await.unwrap();
+    let follower = cluster.members().into_iter().find(|node| *node != leader).unwrap();
+    cluster.kill(follower).unwrap();
+    for list in ["workers", "queues"] {
+        let url = format!("{}/v1/{list}", cluster.url(leader));
+        let is_named = async || {
+            let listed = reqwest::get(&url).await.ok()?.json::<Value>().await.ok()?;
+            (listed["nodes_missing"].as_array()?.len() == 1).then_some(())
+        };
+        wait_until("the silent node to be named", TIMEOUT, is_named).await.unwrap();
+    }
 }

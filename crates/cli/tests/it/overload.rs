@@ -27,9 +27,13 @@ impl Client {
 
     /// Applies `busy`, whose sessions compute until their time is up.
     async fn apply(&self) {
+        self.apply_with(json!({"duration": "1s"})).await;
+    }
+
+    async fn apply_with(&self, limits: Value) {
         let step = |n| json!({"id": format!("s{n}"), "value": format!("input + {n}")});
         let steps: Value = (0..500).map(step).collect();
-        let workflow = json!({"name": "busy", "limits": {"duration": "1s"}, "steps": steps});
+        let workflow = json!({"name": "busy", "limits": limits, "steps": steps});
         self.post("/v1/workflows", &workflow).await.error_for_status().unwrap();
     }
 
@@ -46,8 +50,12 @@ impl Client {
 
     /// Waits until a start is refused as it should be.
     async fn until_refused(&self) {
+        self.until_refused_at("/v1/sessions", &busy()).await;
+    }
+
+    async fn until_refused_at(&self, path: &str, body: &Value) {
         let refused = wait_until("a start to be refused", TIMEOUT, async || {
-            Some(self.post("/v1/sessions", &busy()).await).filter(|response| response.status() == 429)
+            Some(self.post(path, body).await).filter(|response| response.status() == 429)
         });
         let refused = refused.await.unwrap();
         assert!(refused.headers().contains_key("retry-after"));
@@ -100,4 +108,25 @@ async fn the_leader_refuses_the_starts_that_another_node_sends_it() {
         counted |= counts.any(|count| count != "0");
     }
     assert!(counted);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn forks_and_retries_are_refused_like_starts() {
+    let node = Fixture::start("").await;
+    let client = Client::new(&node.node.url(), "");
+    client.apply_with(json!({"duration": "1h"})).await;
+    let failing = json!({"name": "failing", "steps": [{"id": "a", "value": "input.absent"}]});
+    let (forked, retried) =
+        (node.start_inline(&failing, &json!({})).await, node.start_inline(&failing, &json!({})).await);
+    node.until(&forked, &["failed"]).await;
+    node.until(&retried, &["failed"]).await;
+    let checks = async {
+        client.until_refused().await;
+        client.until_refused_at(&format!("/v1/sessions/{retried}/retry"), &json!({})).await;
+        client.until_refused_at(&format!("/v1/sessions/{forked}/fork"), &json!({})).await;
+    };
+    tokio::select! {
+        never = client.flood() => match never {},
+        () = checks => {}
+    }
 }

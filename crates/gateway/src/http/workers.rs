@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use api::{
     Done, Result,
-    queues::{QueueList, WorkerList},
+    queues::{QueueList, QueuesQuery, WorkerList},
 };
-use axum::extract::{Path, State};
+use axum::extract::{Path, Query, State, rejection::QueryRejection};
 
 use super::{Body, Json, Tenant, parse};
 use crate::state::Gateway;
@@ -20,8 +20,9 @@ pub(super) async fn workers(State(gateway): State<Arc<Gateway>>, Tenant(tenant):
 pub(super) async fn queues(
     State(gateway): State<Arc<Gateway>>,
     Tenant(tenant): Tenant,
+    query: Result<Query<QueuesQuery>, QueryRejection>,
 ) -> Result<Json<QueueList>> {
-    Ok(Json(gateway.queues.list(&tenant).await?))
+    Ok(Json(gateway.queues.list(&tenant, query?.after()?).await?))
 }
 
 /// Sets or removes the limit of a queue.

@@ -73,12 +73,14 @@ fn merge_lists(operation: Operation, lists: Vec<(&str, Value)>, target: &str) ->
         Operation::ListSchedules => named::merge_json(lists, "schedules", pages::limit(target)),
         Operation::ListMemory => named::merge_json(lists, "namespaces", pages::limit(target)),
         Operation::ListConversations => named::merge_json(lists, "conversations", pages::limit(target)),
-        Operation::ListWorkers => totals::concatenate(lists, "workers"),
+        Operation::ListWorkers => {
+            totals::with_missing_nodes(lists, |lists| totals::concatenate(lists, "workers"))
+        }
         Operation::ListAlerts => totals::concatenate(lists, "alerts"),
         Operation::ListBudgets => limits::budgets(lists),
         Operation::GetTenant | Operation::ListTenants => limits::tenants(lists),
         Operation::ListTokens => totals::tokens(lists),
-        Operation::ListQueues => totals::queues(lists),
+        Operation::ListQueues => totals::with_missing_nodes(lists, totals::queues),
         _ => pages::merge_pages(lists.into_iter().map(|(_, page)| page).collect(), target),
     }
 }
@@ -88,6 +90,16 @@ mod tests {
     use api::operations::Placement;
 
     use super::*;
+
+    #[test]
+    fn silent_nodes_stay_named() {
+        for operation in [Operation::ListWorkers, Operation::ListQueues] {
+            let whole = json!({"workers": [], "queues": []});
+            let partial = json!({"workers": [], "queues": [], "nodes_missing": [3]});
+            let merged = merge_lists(operation, vec![("a", whole), ("b", partial)], "").unwrap();
+            assert_eq!(merged["nodes_missing"], json!([3]));
+        }
+    }
 
     #[test]
     fn every_list_of_all_regions_can_be_merged() {

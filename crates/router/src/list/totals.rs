@@ -22,6 +22,20 @@ pub(super) fn concatenate(lists: Vec<(&str, Value)>, field: &str) -> Option<Valu
     Some(json!({field: lists?.concat()}))
 }
 
+/// Merges lists, and keeps the nodes that any of them lacks.
+pub(super) fn with_missing_nodes<'a>(
+    lists: Vec<(&'a str, Value)>,
+    merge: impl FnOnce(Vec<(&'a str, Value)>) -> Option<Value>,
+) -> Option<Value> {
+    let missing = lists.iter().filter_map(|(_, list)| list["nodes_missing"].as_array());
+    let missing: Vec<Value> = missing.flatten().cloned().collect();
+    let mut merged = merge(lists)?;
+    if !missing.is_empty() {
+        merged["nodes_missing"] = missing.into();
+    }
+    Some(merged)
+}
+
 /// Lists a token once if all regions have the same, with its last use in any. Otherwise, each region's copy is listed.
 pub(super) fn tokens(lists: Vec<(&str, Value)>) -> Option<Value> {
     let regions = lists.len();
@@ -57,7 +71,7 @@ pub(super) fn queues(lists: Vec<(&str, Value)>) -> Option<Value> {
             total.running = limits::total(running.iter().copied());
             total.workers += queue.workers;
             total.slots += queue.slots;
-            total.stranded.extend(queue.stranded);
+            total.add_stranded(queue.stranded, queue.next_cursor);
             if total.limit.is_none() {
                 (total.limit, total.per_ms) = (queue.limit, queue.per_ms);
             }

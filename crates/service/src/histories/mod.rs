@@ -254,9 +254,10 @@ impl Histories {
         mut history: History,
         id: SessionId,
     ) -> Result<Started> {
+        let group = self.shards.group(id.shard())?;
+        let _admitted = self.starts.overload.admit_copy(group, tenant, id).map_err(errors::propose)?;
         let _reservation = self.starts.admit(tenant, durability).await?;
         history.limits = self.capacity.capped(history.limits);
-        let group = self.shards.group(id.shard())?;
         self.workflows.put(group, Arc::clone(&definition)).await?;
         history.lock = copies::supported(group, history.lock)?;
         if history.needs_level_5() {

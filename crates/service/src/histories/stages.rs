@@ -176,6 +176,11 @@ impl Histories {
             let detail = "an earlier attempt was abandoned, and is being removed; retry the request";
             return Err(ApiError::new(error::UNAVAILABLE, detail));
         }
+        let _admitted = self
+            .starts
+            .overload
+            .admit_copy(target.group, target.tenant, target.id)
+            .map_err(errors::propose)?;
         let _reservation = self.starts.admit(target.tenant, durability).await?;
         head.limits = self.capacity.capped(head.limits);
         self.workflows.put(target.group, definition).await?;

@@ -53,7 +53,7 @@ impl Schedules {
     async fn start_here(&self, tenant: &str, schedule: &Schedule, key: Option<String>) -> Result<SessionId> {
         let (_, _, mut start) = self.start_of(tenant, schedule).await?;
         start.idempotency_key = key;
-        Ok(self.starts.start_and_wait(tenant, start, 0, |_| ()).await?.id)
+        self.starts.start_for_schedule(tenant, start).await
     }
 
     /// Starts a session for the schedule of another region.

@@ -7,6 +7,7 @@
 mod cron;
 mod elsewhere;
 mod firing;
+mod keys;
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -22,11 +23,12 @@ use machine::{
 };
 
 use self::cron::Cron;
+pub(crate) use self::keys::is_slot;
 use crate::{
     approvals::approvers,
     errors,
     shards::Shards,
-    starts::{Begin, SLOT_KEY_PREFIX, Start, Starts, check_budget},
+    starts::{Begin, Start, Starts, check_budget},
     workflows::{Release, WorkflowRef},
 };
 
@@ -147,7 +149,7 @@ impl Schedules {
             .labels
             .extend(LABELS.map(str::to_owned).into_iter().zip([name, "manual"].map(str::to_owned)));
         schedule.starter = starter.as_deref().map(str::to_owned);
-        let key = key.map(|key| format!("{SLOT_KEY_PREFIX}{:032x}", hash(&[name, "manual", key])));
+        let key = key.map(|key| keys::key(&[name, "manual", key]));
         Box::pin(self.start_anywhere(tenant, schedule, key)).await
     }
 
@@ -226,7 +228,7 @@ impl Schedules {
             return self.shards.propose(group, command(SlotAction::Record(None))).await.map(|_| false);
         }
         if has_lock {
-            let key = format!("{SLOT_KEY_PREFIX}{:032x}", hash(&[name, &slot.to_string()]));
+            let key = keys::key(&[name, &slot.to_string()]);
             let schedule =
                 Schedule { labels: [schedule.labels.clone(), labels].concat(), ..schedule.clone() };
             let session = Box::pin(self.start_anywhere(tenant, schedule, Some(key))).await?;

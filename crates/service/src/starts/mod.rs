@@ -33,12 +33,7 @@ use offload::offload;
 use prometheus_client::metrics::counter::Counter;
 use tokio::sync::watch;
 
-pub(crate) use self::{
-    admission::check_budget,
-    gate::Gate,
-    overload::{Overload, SLOT_KEY_PREFIX},
-    turns::Turns,
-};
+pub(crate) use self::{admission::check_budget, gate::Gate, overload::Overload, turns::Turns};
 pub use self::{
     begin::{Begin, BeginFields},
     types::{Start, Started},
@@ -50,6 +45,7 @@ use crate::{
     large_values::{LargeValues, check_size},
     names::{KeyHome, Names},
     quotas::Quotas,
+    schedules::is_slot,
     session_store::SessionStore,
     shards::Shards,
     waits::WaitLimit,
@@ -88,6 +84,11 @@ impl Starts {
         wait_ms: u64,
         on_commit: impl FnOnce(SessionId),
     ) -> Result<Started> {
+        if start.idempotency_key.as_ref().is_some_and(|key| is_slot(key, &start.labels)) {
+            return Err(ApiError::invalid(
+                "idempotency key: it belongs to the slot of a schedule; choose another one",
+            ));
+        }
         let permit = (wait_ms > 0).then(|| self.wait_limit.acquire(tenant)).transpose()?;
         let committed = match self.start(tenant, &mut start).await {
             Ok(committed) => committed,
@@ -101,6 +102,17 @@ impl Starts {
             return Ok(self.response(committed));
         }
         self.respond_at_end(committed, wait_ms, permit).await
+    }
+
+    /// Starts a session of a schedule. Unlike a client, that may use the key of a slot, which passes an overload.
+    pub(crate) async fn start_for_schedule(&self, tenant: &str, mut start: Start) -> Result<SessionId> {
+        match self.start(tenant, &mut start).await {
+            Ok(committed) => {
+                self.count(&committed);
+                Ok(committed.id)
+            }
+            Err(refusal) => Err(Box::pin(self.unless_key_elsewhere(tenant, &start, refusal)).await),
+        }
     }
 
     /// Starts a session, or finds the one that the same request started.

@@ -6,6 +6,8 @@ mod retry;
 use std::{sync::Arc, time::Duration};
 
 use api::{Result, error};
+use consensus::Group;
+use engine::Admitted;
 use ids::SessionId;
 use machine::{Command, Durability, Name, SessionStatus, hash};
 use offload::offload;
@@ -13,11 +15,13 @@ use workflow::payload::Payload;
 
 use crate::{
     capacity::Capacity,
+    errors,
     large_values::check_size,
     names::Names,
     quotas::Quotas,
     session_store::{Request, SessionStore, fingerprint},
     shards::Shards,
+    starts::Overload,
     workflows::Workflows,
 };
 
@@ -32,9 +36,17 @@ pub struct Steering {
     pub(crate) capacity: Arc<Capacity>,
     pub(crate) quotas: Arc<Quotas>,
     pub(crate) names: Names,
+    pub(crate) overload: Overload,
 }
 
 impl Steering {
+    /// Refuses to let a failed session go on while its node is overloaded. Keep the result until it does.
+    fn admit(&self, group: &Group, id: SessionId, request: &Request<'_>) -> Result<Option<Admitted>> {
+        self.overload
+            .admit_retry(group, id, || request.was_applied(&group.latest(), id))
+            .map_err(errors::propose)
+    }
+
     /// Brings the lock of a failed session back to this region, before the session goes on and takes it again.
     async fn take_lock(&self, tenant: &str, id: SessionId, request: &Request<'_>) -> Result<Option<Name>> {
         let group = self.shards.group_of(id)?;

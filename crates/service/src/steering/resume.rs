@@ -65,6 +65,7 @@ impl Steering {
                 _reservation = Some(self.quotas.admit_session(tenant).await?);
             }
         }
+        let _admitted = self.admit(group, id, &request)?;
         // A decision that has no number is meant for the pause of now, even if its command is delayed.
         let pause = pause.map(Seq).or(present);
         let resume = Resume { session: id, pause, raise, by: tenant.into() };

@@ -34,6 +34,7 @@ impl Steering {
         let parts = if is_plain { vec!["retry"] } else { vec!["correct", &source] };
         let request = Request { tenant, key, parts: &parts };
         self.shards.read(group).await?;
+        let _admitted = self.admit(group, id, &request)?;
         let check = |corrected: Option<&Definition>| {
             block_in_place(|| {
                 let view = group.session_view(id);

@@ -249,7 +249,7 @@ mod tests {
         let fixture = Fixture::start().await;
         let (matching, (queue, rank)) = (&fixture.workers.matching, fixture::queue());
         let listed = || -> Vec<_> {
-            let queues = matching.list().into_iter();
+            let queues = matching.list(None).into_iter();
             queues.map(|queue| (queue.waiting, queue.running, queue.stranded)).collect()
         };
         let (running, lease) = adopted_task(&fixture, 1).await;

@@ -5,12 +5,7 @@ use std::collections::BTreeSet;
 use ids::{SessionId, StepId};
 
 use super::{Matching, NodeSlots, Queue, State};
-use crate::{QueueEntry, QueueKey, Running};
-
-/// Maximum number of stranded sessions that a leader lists for each queue.
-const STRANDED_MAX: usize = 100;
-/// Number of steps that are searched for them. One session may have many.
-const SEARCHED_MAX: usize = 10_000;
+use crate::{QueueEntry, QueueKey, Running, STRANDED_MAX};
 
 impl Queue {
     /// Whether tasks wait in it, and no worker serves it.
@@ -18,13 +13,14 @@ impl Queue {
         !self.entries.is_empty() && !self.nodes.values().any(|slots| slots.capacity > 0 || slots.limited)
     }
 
-    /// Some of the sessions that wait in it.
-    fn waiting_sessions(&self) -> BTreeSet<String> {
+    /// The first of the sessions that wait in it, by their ids.
+    fn waiting_sessions(&self, after: Option<SessionId>) -> BTreeSet<String> {
         let mut sessions = BTreeSet::new();
-        for (session, _) in self.entries.steps().take(SEARCHED_MAX) {
-            sessions.insert(session);
-            if sessions.len() == STRANDED_MAX {
-                break;
+        for (session, _) in self.entries.steps().filter(|(session, _)| Some(*session) > after) {
+            if sessions.len() < STRANDED_MAX {
+                sessions.insert(session);
+            } else if sessions.last().is_some_and(|last| session < *last) && sessions.insert(session) {
+                sessions.pop_last();
             }
         }
         sessions.iter().map(SessionId::to_string).collect()
@@ -92,8 +88,8 @@ impl Matching {
         state.queues.values().filter(|queue| queue.is_stranded()).map(|queue| queue.entries.len()).sum()
     }
 
-    /// The queues of this leader.
-    pub(crate) fn list(&self) -> Vec<QueueEntry> {
+    /// The queues of this leader, with the stranded sessions that follow `after`.
+    pub(crate) fn list(&self, after: Option<SessionId>) -> Vec<QueueEntry> {
         let state = self.state.lock();
         let used = state
             .queues
@@ -104,7 +100,7 @@ impl Matching {
             queue: key.queue.clone(),
             waiting: queue.entries.len() as u64,
             running: queue.leases.saturating_sub(queue.released).into(),
-            stranded: queue.is_stranded().then(|| queue.waiting_sessions()),
+            stranded: queue.is_stranded().then(|| queue.waiting_sessions(after)),
         });
         let mut queues: Vec<QueueEntry> = shown.collect();
         drop(state);
