@@ -26,7 +26,7 @@ async def fulfill(task: Task) -> dict[str, str]:
     try:
         await task.signal("paid", timeout=task.input.get("pay_within_seconds", WEEK_SECONDS))
     except TimeoutError:
-        # A `finally` block would be wrong here: the handler also ends whenever it begins to wait.
+        # A `finally` block would be wrong here: the handler may also end whenever it begins to wait.
         await task.run("release", shop.release, reservations, key)
         return {"status": "unpaid", "invoice": invoice}
 

@@ -61,6 +61,14 @@ export class Cache {
     this.#put(journal.key, entry);
   }
 
+  /** The last result of an assignment and the size of all, if just so many are here. */
+  last(task: string, count: number): { result: SavedResult; bytes: number } | undefined {
+    const entry = this.#entries.get(this.#keys.get(task) ?? "");
+    return entry?.results.length === count
+      ? { result: entry.results.at(-1) as SavedResult, bytes: entry.bytes }
+      : undefined;
+  }
+
   /** Forgets the results of a task that will not come back with them. */
   forget(task: string): void {
     const key = this.#keys.get(task);

@@ -2,11 +2,11 @@
 
 import { type Duration, timeLimit } from "./duration.js";
 import { cut, encode } from "./failure.js";
-import type * as messages from "./generated/messages.js";
 import type { Value } from "./json.js";
 import { checkName, required } from "./names.js";
 import { type Order, scopes } from "./order.js";
-import type { Ending, Parts } from "./parts.js";
+import type { Run } from "./parking.js";
+import type { Ending } from "./parts.js";
 import type { Handler, Task } from "./task.js";
 
 const PROMPT_BYTES_MAX = 4 << 10;
@@ -22,21 +22,21 @@ export function currentTask(): Task | undefined {
 /** What the worker adds to a task. */
 type Supplied = Pick<Task, "input" | "canceled" | "progress" | "output">;
 
-export function callHandler(
-  handler: Handler,
-  assigned: messages.Task,
-  parts: Parts,
-  supplied: Supplied,
-): Promise<Ending> {
-  const { id, session, step, queue, attempt, traceparent } = assigned;
+export function callHandler(handler: Handler, run: Run, supplied: Supplied): Promise<Ending> {
+  const { assigned, parts } = run;
+  const { session, step, queue, attempt } = assigned;
   const { memory_bytes, millicpus } = assigned.resources ?? {};
   const task: Task = {
-    id,
+    get id() {
+      return run.assigned.id;
+    },
+    get traceparent() {
+      return run.assigned.traceparent;
+    },
     session,
     step,
     queue,
     attempt,
-    traceparent,
     input: supplied.input,
     canceled: supplied.canceled,
     progress: supplied.progress,

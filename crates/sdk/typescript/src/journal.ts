@@ -39,35 +39,38 @@ export class Journal {
   readonly #legacy = new Map<string, Entry[]>();
   /** For the name of a call, the index of the last such result. */
   readonly #lastLegacy = new Map<string, number>();
-  readonly #legacyLength: number;
+  #legacyLength = 0;
   #latestLegacyRun = -1;
   /** Calls by their names alone, as release 0.3 counted them, and by their scopes and names. */
   readonly #legacyCounts = new Map<string, number>();
   readonly #counts = new Map<string, number>();
-  #format: "absent" | "needed" | "saved";
+  #format: "absent" | "needed" | "saved" = "absent";
+  /** The names under which calls of this run have found no result. */
+  readonly missed = new Set<string>();
 
-  constructor(saved: readonly SavedResult[]) {
-    const divider = saved.findIndex(
-      ({ name, output_json }) => name === FORMAT.name && output_json === FORMAT.output_json,
-    );
-    this.#format = divider < 0 ? "absent" : "saved";
-    this.#legacyLength = divider < 0 ? saved.length : divider;
-    for (const [index, result] of saved.entries()) {
-      if (index === divider) continue;
+  /** Adds results that this run has not saved itself, behind the first `after`. */
+  extend(after: number, saved: readonly SavedResult[]): Entry[] {
+    return saved.flatMap((result, offset) => {
       const { name } = result;
-      const isLegacy = index < this.#legacyLength;
-      const prefix = isLegacy ? "" : scopePrefix(name);
+      const isLegacy = this.#format !== "saved";
+      if (isLegacy && name === FORMAT.name && result.output_json === FORMAT.output_json) {
+        this.#format = "saved";
+        return [];
+      }
+      const [index, prefix] = [after + offset, isLegacy ? "" : scopePrefix(name)];
       const backlog = this.#backlogs.get(prefix) ?? { entries: [], next: 0, claims: 0, objections: [] };
       this.#backlogs.set(prefix, backlog);
       const entry = { index, result, backlog, rank: backlog.entries.length };
       backlog.entries.push(entry);
       if (isLegacy) {
+        this.#legacyLength = index + 1;
         this.#legacy.set(name, [...(this.#legacy.get(name) ?? []), entry]);
         this.#lastLegacy.set(name, index).set(name.replace(/#\d+$/, ""), index);
       } else {
         this.#entries.set(name, entry);
       }
-    }
+      return entry;
+    });
   }
 
   /** Numbers a call, and finds its saved result. Throws if that may be the result of another call. */
@@ -96,6 +99,7 @@ export class Journal {
     const entry = this.#entries.get(stored);
     const mayMislead = stored !== plain || (kind === "run" && uses > 1 && this.#legacyCounts.size > 1);
     if (!entry && mayMislead && this.#format === "absent") this.#format = "needed";
+    if (!entry) this.missed.add(stored);
     return { stored, entry };
   }
 

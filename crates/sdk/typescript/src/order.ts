@@ -42,6 +42,8 @@ export const scopes = new AsyncLocalStorage<Scope>();
 /** The key of a promise's or callback's past. A `WeakMap` would take a third of the time of a part. */
 const PAST = Symbol("past");
 type Resource = { [PAST]?: Past };
+/** Node.js has no public way to ask whether a timer is over. */
+type Timer = { _destroyed?: boolean };
 /** Callbacks that continue a stretch, as promises do. */
 const microtasks = new WeakSet<object>();
 /** The runs that have made a call. Without any, the hooks are off, since they slow down all promises. */
@@ -52,8 +54,10 @@ let depth = 0;
 const hook = createHook({
   init(_id, type, _trigger, resource: Resource) {
     if (type === "TickObject" || type === "Microtask") microtasks.add(resource);
-    const order = scopes.getStore()?.order;
-    if (order && traced.has(order)) resource[PAST] = order.past;
+    const scope = scopes.getStore();
+    if (!scope || !traced.has(scope.order)) return;
+    resource[PAST] = scope.order.past;
+    if (type === "Timeout" && !scope.prefix) scope.order.timers?.add(resource as Timer);
   },
   before() {
     const resource = executionAsyncResource();
@@ -74,6 +78,19 @@ export class Order {
   /** The start of the handler is turn 0. */
   #turn = -1;
   #isInTurn = false;
+  /** The timers that were set outside of parts, if they are watched. */
+  timers?: Set<Timer>;
+
+  /** Watches for timers until the next `close`. */
+  watchTimers(): void {
+    this.timers ??= new Set();
+    this.#trace();
+  }
+
+  get hasTimer(): boolean {
+    for (const timer of this.timers ?? []) if (timer._destroyed) this.timers?.delete(timer);
+    return Boolean(this.timers?.size);
+  }
 
   /** What came before the code that runs now. */
   get past(): Past {

@@ -10,7 +10,7 @@ import type { Draft } from "./connection.js";
 import { type Duration, milliseconds, timeLimit } from "./duration.js";
 import { encode, failure, TaskFailed, withoutStack } from "./failure.js";
 import type { ModelUsage, Outcome, SavedResult, TaskFailure } from "./generated/messages.js";
-import { ambiguous, increment, Journal, type Kind } from "./journal.js";
+import { ambiguous, type Entry, increment, Journal, type Kind } from "./journal.js";
 import { parse } from "./json.js";
 import { checkName, innerPrefix } from "./names.js";
 import { Order, type Position, type Scope, scopes } from "./order.js";
@@ -46,6 +46,8 @@ export interface Host {
   readonly grace: number;
   /** Whether sleeps and signals may be pending side by side. */
   readonly concurrentWaits?: boolean;
+  /** Whether the run may be asked to go on after a wait. */
+  readonly mayPark?: boolean;
 }
 
 /** How a run has ended: with the `result` of a message `Outcome`, or with an error. */
@@ -82,7 +84,7 @@ interface Finished {
 
 export class Parts {
   readonly #host: Host;
-  readonly #journal: Journal;
+  readonly #journal = new Journal();
   readonly order = new Order();
   readonly #root: Scope = { order: this.order, prefix: "", latest: new Map() };
   /** The parts by their scopes. */
@@ -92,10 +94,10 @@ export class Parts {
   /** The scopes of parts that have failed. */
   readonly #failed = new WeakSet<Scope>();
   /** The saved results that are too long to be parsed within a turn. */
-  readonly #long: SavedResult[];
+  #long: SavedResult[] = [];
   /** The values of long results, until they are delivered. */
   readonly #parsed = new Map<SavedResult, unknown>();
-  #count: number;
+  #count = 0;
   #requested: Call[] = [];
   readonly #running = new Set<Call>();
   readonly #finished: Finished[] = [];
@@ -114,15 +116,26 @@ export class Parts {
   /** What is left of the time for which calls may be held back; none once it has run out. */
   #patience: number;
   #isClosed = false;
+  /** Whether the handler has made a call while it had no task. */
+  #hasLostCall = false;
   /** Rings whenever the loop may have something to do. */
   readonly #alarm = new Alarm();
 
   constructor(saved: readonly SavedResult[], host: Host) {
     this.#host = host;
-    this.#journal = new Journal(saved);
-    this.#count = saved.length;
-    this.#long = saved.filter((result) => isLong(result.output_json));
+    this.#add(saved);
     this.#patience = this.#fullPatience;
+  }
+
+  /** The number of saved results. */
+  get count(): number {
+    return this.#count;
+  }
+
+  /** Whether a run that has given its task back is where a replay would be. That would start parts and timers anew. */
+  get canResume(): boolean {
+    const hasMoved = this.#ending || this.#refusal || this.#hasLostCall;
+    return Boolean(this.#host.mayPark) && !hasMoved && !this.hasAbandoned && !this.order.hasTimer;
   }
 
   /** Whether parts were still running when the run ended. */
@@ -130,9 +143,8 @@ export class Parts {
     return this.#running.size > 0;
   }
 
-  /** Runs a handler until it has ended or waits. One that waits is never continued: its task is handed out again. */
-  async execute(handler: () => unknown): Promise<Ending> {
-    const wake = () => this.#alarm.ring();
+  /** Runs a handler until it has ended or waits. */
+  execute(handler: () => unknown): Promise<Ending> {
     const run = async () => {
       try {
         const text = encode(await handler());
@@ -142,10 +154,48 @@ export class Parts {
         this.#end({ error });
       }
     };
+    return this.#drive(() => scopes.run(this.#root, run));
+  }
+
+  /** Takes the results since the handler began to wait. Returns whether it can `resume` as a replay would go on. */
+  extend(saved: readonly SavedResult[]): boolean {
+    if (!this.canResume) return false;
+    const waits = new Map([...this.#waits.pending].map((wait) => [wait.stored, wait]));
+    for (const entry of this.#add(saved)) {
+      const { result } = entry;
+      const wait = waits.get(result.name);
+      if (wait?.kind) {
+        const { kind, answer } = wait;
+        this.#waits.pending.delete(wait);
+        this.#journal.claim(entry, kind, () => answer(() => replay(result, kind, () => this.#value(result))));
+      } else if (this.#journal.missed.has(result.name)) {
+        // Another worker has saved a result for a call that this run has left without one.
+        return false;
+      }
+    }
+    this.#isClosed = false;
+    return true;
+  }
+
+  /** Like `execute`, from where the handler waits. */
+  resume(): Promise<Ending> {
+    return this.#drive();
+  }
+
+  #add(saved: readonly SavedResult[]): Entry[] {
+    const entries = this.#journal.extend(this.#count, saved);
+    this.#count += saved.length;
+    this.#long = saved.filter((result) => isLong(result.output_json));
+    return entries;
+  }
+
+  async #drive(start?: () => unknown): Promise<Ending> {
+    const wake = () => this.#alarm.ring();
     this.#host.canceled.addEventListener("abort", wake);
+    if (this.#host.mayPark) this.order.watchTimers();
     try {
       for (const result of this.#long) this.#parsed.set(result, await parseInSlices(result.output_json as string));
-      await this.#turn(() => scopes.run(this.#root, run));
+      if (start) await this.#turn(start);
       for (;;) {
         this.#alarm.reset();
         this.#host.canceled.throwIfAborted();
@@ -289,7 +339,7 @@ export class Parts {
       return { promise };
     }
     if (!action) return {};
-    const call = { scope, stored, answer, ...action };
+    const call = { scope, stored, kind, answer, ...action };
     this.#requested.push(call);
     return { promise, call };
   }
@@ -306,6 +356,7 @@ export class Parts {
 
   /** The answer to a call that comes too late, if it does. */
   #refuse(scope: Scope): Promise<never> | undefined {
+    this.#hasLostCall ||= this.#isClosed;
     // An error that nobody waits for would end the process.
     if (this.#isClosed && !this.#refusal) return never();
     const { canceled } = this.#host;

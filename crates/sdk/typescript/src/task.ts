@@ -136,8 +136,8 @@ export interface Task<Input = Value> {
   group(name: string): Group;
 
   /**
-   * Waits without occupying this worker: the handler ends here, without its `finally` blocks, and the task is handed
-   * out again when the time is over, to any worker. A time of zero or less is over at once.
+   * Waits without occupying this worker: the handler may end here, without its `finally` blocks, and the task is
+   * handed out again when the time is over, to any worker. A time of zero or less is over at once.
    */
   sleep(duration: Duration): Promise<void>;
 

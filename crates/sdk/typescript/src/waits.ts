@@ -3,6 +3,7 @@
 import type { Draft } from "./connection.js";
 import { TaskFailed } from "./failure.js";
 import type { Awaited, Outcome } from "./generated/messages.js";
+import type { Kind } from "./journal.js";
 import type { Scope } from "./order.js";
 import { type Answer, thrower } from "./promises.js";
 
@@ -13,6 +14,7 @@ export type Awaiting = Draft<Awaited> | Promise<Draft<Awaited>>;
 export interface Wait {
   readonly scope: Scope;
   readonly stored: string;
+  readonly kind?: Kind;
   readonly answer: Answer;
   readonly awaited?: Awaiting;
   readonly renew_json?: string;

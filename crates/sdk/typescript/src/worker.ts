@@ -22,7 +22,9 @@ import { parse, type Value } from "./json.js";
 import { Bill, LateSaves, usages } from "./late.js";
 import { Link } from "./link.js";
 import { required } from "./names.js";
+import { scopes } from "./order.js";
 import { Unsent } from "./output.js";
+import { Parking, RESULTS_MIN, type Run } from "./parking.js";
 import { type Ending, Parts } from "./parts.js";
 import { isLong, parseInSlices } from "./slices.js";
 import type { Handler } from "./task.js";
@@ -94,6 +96,7 @@ export class Worker {
   readonly #reports = new Map<string, string>();
   readonly #quietUntil = new Map<string, number>();
   readonly #cache = new Cache();
+  readonly #parking = new Parking(this.#cache);
   #link?: Link;
   #isLeaving = false;
   #isFinished = false;
@@ -159,6 +162,7 @@ export class Worker {
       ignoreSignals(this);
       for (const task of this.#running.values()) task.abort();
       this.#running.clear();
+      this.#parking.clear();
     }
   }
 
@@ -363,48 +367,28 @@ export class Worker {
   }
 
   async #run(assigned: messages.Task): Promise<void> {
-    const { id, session, step, queue } = assigned;
+    const { id } = assigned;
     const controller = new AbortController();
-    const canceled = controller.signal;
-    // A handler may pass it to any number of calls at once.
-    setMaxListeners(Number.POSITIVE_INFINITY, canceled);
     this.#running.set(id, controller);
     const bill = new Bill(id, (save) => {
       this.#late.keep(save);
       this.#send({ save });
     });
     this.#bills.set(id, bill);
-    const log = (text: string) => {
-      try {
-        this.#log(`task of session ${session}, step ${step}, ${text}`);
-      } catch {
-        // A broken log must not cost the outcome.
-      }
-    };
-    let parts: Parts | undefined;
+    let run: Run | undefined;
     let ending: Ending;
     try {
-      const saved = await this.#cache.load(assigned, (request) => this.#fetch(request, canceled));
-      const text = assigned.input_json || "null";
-      const input: unknown = isLong(text) ? await parseInSlices(text) : parse(text);
-      parts = new Parts(saved, {
-        save: (after, results) => this.#save({ task: id, after, results }, canceled),
-        noteUsage: (sum, latest) => bill.add(sum, latest),
-        report: (text) => {
-          log(`is held up: ${text}`);
-          this.#progress(id, text);
-        },
-        canceled,
-        timeout: assigned.timeout_ms || undefined,
-        grace: this.#grace,
-        concurrentWaits: this.#concurrentWaits,
-      });
-      ending = await callHandler(this.#handlers.get(queue) as Handler, assigned, parts, {
-        input,
-        canceled,
-        progress: (text) => this.#progress(id, text),
-        output: (text) => this.#output(id, String(text)),
-      });
+      const saved = await this.#cache.load(assigned, (request) => this.#fetch(request, controller.signal));
+      controller.signal.throwIfAborted();
+      run = this.#parking.take(assigned, saved);
+      if (run) {
+        [run.assigned, run.bill] = [assigned, bill];
+        this.#running.set(id, run.controller);
+        ending = await run.parts.resume();
+      } else {
+        run = this.#newRun({ assigned, bill, controller }, saved);
+        ending = await this.#start(run);
+      }
     } catch (error) {
       ending = { error };
     }
@@ -413,12 +397,53 @@ export class Worker {
     if (!this.#running.delete(id)) return;
     const outcome: Outcome = { task: id, ...("error" in ending ? { failure: failure(ending.error) } : ending.outcome) };
     if (outcome.output_json || outcome.renew_json) this.#cache.forget(id);
+    if (run && outcome.waits) this.#parking.park(run);
     this.#unrecorded.set(id, outcome);
     this.#sendOutput(id);
     this.#send({ outcome });
     const explanation = "error" in ending && explain(ending.error);
-    if (explanation) log(`failed: ${explanation}`);
-    if (parts?.hasAbandoned) controller.abort();
+    if (explanation) this.#logTask(assigned, `failed: ${explanation}`);
+    if (run?.parts.hasAbandoned) run.controller.abort();
+  }
+
+  #newRun(first: Omit<Run, "parts">, saved: messages.SavedResult[]): Run {
+    const canceled = first.controller.signal;
+    // A handler may pass it to any number of calls at once.
+    setMaxListeners(Number.POSITIVE_INFINITY, canceled);
+    const parts = new Parts(saved, {
+      save: (after, results) => this.#save({ task: run.assigned.id, after, results }, canceled),
+      noteUsage: (sum, latest) => run.bill.add(sum, latest),
+      report: (text) => {
+        this.#logTask(run.assigned, `is held up: ${text}`);
+        this.#progress(run.assigned.id, text);
+      },
+      canceled,
+      timeout: first.assigned.timeout_ms || undefined,
+      grace: this.#grace,
+      concurrentWaits: this.#concurrentWaits,
+      mayPark: saved.length >= RESULTS_MIN,
+    });
+    const run: Run = { ...first, parts };
+    return run;
+  }
+
+  async #start(run: Run): Promise<Ending> {
+    const text = run.assigned.input_json || "null";
+    return callHandler(this.#handlers.get(run.assigned.queue) as Handler, run, {
+      input: isLong(text) ? await parseInSlices(text) : parse(text),
+      canceled: run.controller.signal,
+      // The timer of a report must not count as one of the handler.
+      progress: (text) => scopes.exit(() => this.#progress(run.assigned.id, text)),
+      output: (text) => this.#output(run.assigned.id, String(text)),
+    });
+  }
+
+  #logTask({ session, step }: messages.Task, text: string): void {
+    try {
+      this.#log(`task of session ${session}, step ${step}, ${text}`);
+    } catch {
+      // A broken log must not cost the outcome.
+    }
   }
 }
 

@@ -98,12 +98,14 @@ function handler(program, below, faults) {
 
 async function check(seed) {
   const below = random(seed);
-  const program = generate(below);
+  // Every other handler also sleeps between its operations, and stays in the memory of three workers.
+  const choose = seed % 2 === 0 ? () => below(3) : undefined;
+  const program = generate(below).flatMap((op) => (choose ? [op, { sleep: 1 }] : [op]));
   for (const interruptions of [0, 1 + below(8)]) {
     const faults = [];
     let left = interruptions;
     const isLost = () => left > 0 && below(10) === 0 && left-- > 0;
-    const { output, failure } = await simulate(handler(program, below, faults), { isLost, attempts: 100 });
+    const { output, failure } = await simulate(handler(program, below, faults), { isLost, attempts: 100, choose });
     assert.deepEqual(
       { output, failure, faults },
       { output: expected(program), failure: undefined, faults: [] },

@@ -83,6 +83,11 @@ class Cache:
         entry.mark = journal.mark
         self._put(journal.key, entry)
 
+    def last(self, task: str, count: int) -> tuple[wire.SavedResult | None, int]:
+        """The last result of an assignment and the size of all, if just so many are here."""
+        entry = self._entries.get(self._keys.get(task, ""))
+        return (entry.results[-1], entry.size) if entry and len(entry.results) == count else (None, 0)
+
     def forget(self, task: str) -> None:
         """Drops the results of a task that will not come back with them."""
         if task in self._keys:

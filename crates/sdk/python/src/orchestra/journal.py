@@ -117,38 +117,59 @@ class Journal:
     """Names calls, and finds their saved results."""
 
     def __init__(self, saved: Iterable[wire.SavedResult]) -> None:
-        records = [Record(position, result) for position, result in enumerate(saved)]
-        self.count = len(records)
-        divider = next((record.position for record in records if record.saved.name == FORMAT["name"]), self.count)
-        self.has_format = divider < self.count
-        self.needs_format = False
-        self._old = {record.saved.name: record for record in records[:divider]}
+        self.count = self.unowned_count = 0
+        self.has_format = self.needs_format = False
+        self.missed: set[str] = set()
+        """The names under which calls of this run have found no result."""
+        self._old: dict[str, Record] = {}
         self._old_numbers: defaultdict[str, int] = defaultdict(int)
-        self._old_last = {_NUMBER.sub("", name): record.position for name, record in self._old.items()}
+        self._old_last: dict[str, int] = {}
         self._old_received = -1
-        self._records = {record.saved.name: record for record in records[divider + 1 :]}
-        self._scopes: defaultdict[str, deque[Record]] = defaultdict(deque, {"": deque(records[:divider])})
-        self.unowned_count = len(self._records)
+        self._records: dict[str, Record] = {}
+        self._scopes: defaultdict[str, deque[Record]] = defaultdict(deque)
         # Results that belong to no call yet, and calls that have found no result by its name.
         self._unowned: defaultdict[_Key, dict[Record, None]] = defaultdict(dict)
         self._unserved: defaultdict[_Key, deque[Call]] = defaultdict(deque)
         # Calls that were given a result with other data, by that data.
         self._guessed: dict[tuple[str, str, str], Call] = {}
-        for name, record in self._records.items():
-            masked = name.replace("##", "__")
-            start = masked.rfind("#/") + 2 if "#/" in masked else 0
-            origin = _ORIGIN.search(masked, start)
-            assert origin is not None, "the pattern matches the end of any text"
-            record.stem, record.branch, record.data = name[start : origin.start()], origin[2] or "", origin[3] or ""
-            record.number = int(origin[1] or 1)
-            record.stem = _stem(record.stem, name[:start]) if not record.branch else record.stem
-            self._scopes[name[:start]].append(record)
-            for key in _keys(name[:start], record):
-                self._unowned[key][record] = None
+        self.extend(saved)
+
+    def extend(self, saved: Iterable[wire.SavedResult]) -> list[Record]:
+        """Adds results that this run has not saved itself."""
+        records = []
+        for result in saved:
+            record, name = Record(self.count, result), result.name
+            self.count += 1
+            if self.has_format:
+                self._index(record, name)
+            elif name == FORMAT["name"]:
+                self.has_format = True
+                continue
+            else:
+                self._old[name], self._old_last[_NUMBER.sub("", name)] = record, record.position
+                self._scopes[""].append(record)
+            records.append(record)
+        return records
+
+    def _index(self, record: Record, name: str) -> None:
+        masked = name.replace("##", "__")
+        start = masked.rfind("#/") + 2 if "#/" in masked else 0
+        origin = _ORIGIN.search(masked, start)
+        assert origin is not None, "the pattern matches the end of any text"
+        record.stem, record.branch, record.data = name[start : origin.start()], origin[2] or "", origin[3] or ""
+        record.number = int(origin[1] or 1)
+        record.stem = _stem(record.stem, name[:start]) if not record.branch else record.stem
+        self._records[name] = record
+        self.unowned_count += 1
+        self._scopes[name[:start]].append(record)
+        for key in _keys(name[:start], record):
+            self._unowned[key][record] = None
 
     def scope(self, part: Call | None, branches: Branches) -> Scope:
-        prefix = _fit(part.stored, _SCOPE_BYTES_MAX) + "#/" if part else ""
-        return Scope(prefix, part.name if part else None, branches, self._scopes.pop(prefix, deque()))
+        if part is None:
+            return Scope("", None, branches, self._scopes[""])
+        prefix = _fit(part.stored, _SCOPE_BYTES_MAX) + "#/"
+        return Scope(prefix, part.name, branches, self._scopes.pop(prefix, deque()))
 
     def has(self, name: str) -> bool:
         """Whether the first call of a name has a saved result, if the handler makes it `by_name`."""
@@ -180,12 +201,13 @@ class Journal:
         record = self._records.get(call.stored)
         guessed = self._guessed.get((call.scope.prefix, call.stem, call.data))
         if record is not None and record.call is None:
-            self._assign(record, call)
+            self.assign(record, call)
         elif record is not None or (guessed is not None and guessed.branch != call.branch):
             raise _ambiguous(call, "the branches of the handler have made their calls differently than before")
         else:
             is_repeated = call.is_part and self._old_numbers[call.name] > 1 and len(self._old_numbers) > 1
             self.needs_format |= call.stored != old_name or is_repeated or not is_alone
+            self.missed.update((call.stored, call.canceled_as))
             for key in _keys(call.scope.prefix, call) if self._records else ():
                 self._unserved[key].append(call)
 
@@ -221,7 +243,7 @@ class Journal:
             fitting = [call for call in calls if call in scope.held and call.is_awaited and self._fits(record, call)]
             if fitting:
                 call = _only(fitting, record, fitting[0])
-                self._assign(record, call)
+                self.assign(record, call)
                 return call
         return None
 
@@ -229,7 +251,7 @@ class Journal:
         """Gives a call that is about to begin the remaining result that fits it best, if any does."""
         for key in _keys(call.scope.prefix, call):
             if fitting := [record for record in self._unowned.get(key, ()) if self._fits(record, call)]:
-                self._assign(_only(fitting, call, call), call)
+                self.assign(_only(fitting, call, call), call)
                 return True
         return False
 
@@ -252,8 +274,10 @@ class Journal:
         # A new release may have moved the call to another task.
         return is_unknown
 
-    def _assign(self, record: Record, call: Call) -> None:
+    def assign(self, record: Record, call: Call) -> None:
         call.record, record.call = record, call
+        if self._old.get(record.saved.name) is record:
+            return
         self.unowned_count -= 1
         for key in _keys(call.scope.prefix, record):
             del self._unowned[key][record]

@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial
 from typing import Any, NoReturn
 
-from . import branches, kept, wire
+from . import branches, holding, kept, wire
 from .failure import TaskFailed, build, describe, encode, failure, restore
 from .journal import Call, Journal, Record, Scope
 from .options import Part, Usage, usage_fields, with_retries
@@ -66,6 +66,29 @@ class Parts:
         finally:
             self._pump.close()
             handling.cancel()
+
+    def allow_parking(self) -> None:
+        """Lets waits set `parked` instead of ending the handler. `resume` or `unpark` has to follow."""
+        self._pump.may_park = True
+
+    @property
+    def parked(self) -> asyncio.Future[Result]:
+        return self._pump.parked
+
+    def may_hold(self) -> bool:
+        return holding.may_hold(self._pump.root.branches)
+
+    def unpark(self) -> None:
+        self._pump.unpark()
+
+    def resume(
+        self, task: str, saved: list[wire.SavedResult], send: Send, note_usage: Callable[[Result], None]
+    ) -> bool:
+        """Goes on under a new assignment with the results that are new, if that is possible."""
+        if not self._pump.resume(task, saved, send):
+            return False
+        self._note_usage, self._began = note_usage, self._loop.time()
+        return True
 
     @property
     def is_in_part(self) -> bool:
@@ -277,7 +300,8 @@ class Parts:
         wait.check()
         if wait.is_over_at_once and call.record is None and call.refusal is None and not self._pump.decided.done():
             return await asyncio.sleep(0)
-        while (record := await self._admit(call)) is not None:
+        while True:
+            record = await self._admit(call) or await self._wait(call, wait)
             if record.saved.WhichOneof("result") == "elapsed":
                 if wait.event is not None:
                     raise wait.timed_out()
@@ -286,8 +310,12 @@ class Parts:
             if wait.event != "question" or await wait.is_answered_by(saved):
                 return wait.result(saved)
             call = self._call(wait.name, by_name=wait.by_name)
+
+    async def _wait(self, call: Call, wait: Wait) -> Record:
         call.waits_alone = wait.event in (None, "signal") and not racing.get()
         await self._give_back(call, await self._awaited(call, wait))
+        assert call.record is not None, "only its result lets a wait go on"
+        return call.record
 
     async def _awaited(self, call: Call, wait: Wait) -> Result:
         # While a large value is encoded, the task must not be given back without this wait, which would close it.
@@ -298,8 +326,8 @@ class Parts:
             del self._pump.running[call]
             self._pump.wake()
 
-    async def _give_back(self, call: Call, outcome: Result) -> NoReturn:
-        """Ends the handler with this outcome, once its running parts are finished."""
+    async def _give_back(self, call: Call, outcome: Result) -> None:
+        """Ends or parks the handler with this outcome, once its running parts are finished."""
         waits, task = self._pump.waits, asyncio.current_task()
         if call.waits_alone and not self._has_concurrent_waits:
             self._check_alone(call)
@@ -314,7 +342,6 @@ class Parts:
             raise
         finally:
             del waits[call]
-        raise Suspended
 
     def _check_alone(self, call: Call) -> None:
         for other in self._pump.waits:

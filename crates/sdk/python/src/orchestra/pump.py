@@ -17,7 +17,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-from . import branches, wire
+from . import branches, holding, wire
 from .failure import TaskFailed, describe, failure
 from .journal import FORMAT, Call, Journal, Record, Scope, ignored
 from .values import from_json
@@ -75,6 +75,9 @@ class Pump:
         self.is_over = self.is_closed = False
         self.decided: asyncio.Future[Result] = self._loop.create_future()
         """The outcome, once it no longer depends on the handler."""
+        self.may_park = False
+        self.parked: asyncio.Future[Result] = self._loop.create_future()
+        """The outcome, while the handler is left at its waits and has no task."""
         self._recorded: deque[tuple[Call, Result]] = deque()
         self._delivering: asyncio.Task[None] | None = None
         self._changed = asyncio.Event()
@@ -97,6 +100,30 @@ class Pump:
             record.is_claimed = True
         call.scope.held.pop(call, None)
         heapq.heappush(call.scope.claims, (records[-1].position, call))
+
+    def unpark(self) -> None:
+        """Ends a parked handler, as its waits would have."""
+        self._decide(self.parked.result(), Suspended(), list(self.awaited))
+
+    def resume(self, task: str, saved: list[wire.SavedResult], send: Send) -> bool:
+        """Lets a parked handler go on with the results since then, unless a replay might take another way."""
+        if self.decided.done() or self.is_closed:
+            return False
+        waits, others = {call.stored: call for call in self.waits}, []
+        for record in self.journal.extend(saved):
+            if call := waits.pop(record.saved.name, None):
+                self.journal.assign(record, call)
+                self.claim(call)
+            else:
+                others.append(record)
+        # Another worker has saved these. A replay might give them to calls that this run has made already.
+        stems = {call.stem for call in waits.values()} if others else ()
+        if any(record.saved.name in self.journal.missed or record.stem in stems for record in others):
+            return False
+        self._task, self._send, self.parked = task, send, self._loop.create_future()
+        self.active[self.root] = None
+        self.wake()
+        return True
 
     def save_usage(self, described: Result) -> None:
         """Saves the usage of a model that has no result to go with, as a result that nobody asks for."""
@@ -138,7 +165,10 @@ class Pump:
 
     def wake(self) -> None:
         self._changed.set()
-        if self._delivering is None and not self.is_closed:
+        if self.parked.done():
+            # Something else than a result has moved the handler, which must do nothing without its task.
+            self.unpark()
+        elif self._delivering is None and not self.is_closed:
             # In a context of its own, so that it does not count as a branch. Never eagerly, in the midst of a turn.
             self._delivering = contextvars.Context().run(asyncio.Task, self._deliver(), loop=self._loop)
 
@@ -343,7 +373,11 @@ class Pump:
             await self._save(self._take_failures(self.root), before_wait="renew_json" not in outcome)
         # Otherwise a branch has done something meanwhile.
         if not self._changed.is_set() and waits and all(call.is_awaited for call in waits):
-            self._decide(outcome, Suspended(), list(waits))
+            if self.may_park and not renewal and not holding.has_timer(self.root.branches):
+                self.parked.set_result(outcome)
+                await self._changed.wait()
+            else:
+                self._decide(outcome, Suspended(), list(waits))
 
     async def _save(self, results: list[Result], before_wait: bool = False) -> None:
         # They stay listed until they are saved, so that the run does not end before.

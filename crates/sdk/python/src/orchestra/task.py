@@ -139,8 +139,8 @@ class Task:
 
     @_like_async
     def sleep(self, seconds: Duration) -> Coroutine[Any, Any, None]:
-        """Waits without occupying this worker: the handler ends here, and the task is handed out again when the time is
-        over, to any worker. Zero or less is over at once."""
+        """Waits without occupying this worker: the handler may end here, and the task is handed out again when the
+        time is over, to any worker. Zero or less is over at once."""
         return self._parts.suspend(Wait("sleep", seconds))
 
     @_like_async

@@ -22,7 +22,7 @@ from urllib.parse import urlsplit
 import grpc
 import grpc.aio
 
-from . import pieces, processes, wire
+from . import parking, pieces, processes, wire
 from .cache import Cache
 from .connection import Connector, Error, check_urls, close
 from .failure import TaskFailed, cut, describe
@@ -101,6 +101,7 @@ class Worker:
         self._bills: dict[str, Bill] = {}
         self._late = LateSaves()
         self._cache = Cache()
+        self._parking = parking.Parking(self._cache)
         self._outbox = Outbox()
         self._is_leaving = False
         self._quiet_until: dict[str, float] = {}
@@ -148,6 +149,7 @@ class Worker:
         """Takes no more tasks. :meth:`run` returns once the running ones are finished and recorded."""
         if not self._is_leaving:
             self._is_leaving = True
+            self._parking.close()
             self._outbox.put(wire.FromWorker(leaving={}))
             self._check_finished()
 
@@ -185,7 +187,9 @@ class Worker:
                     pause = _PAUSE_MIN
                 await asyncio.sleep(pause * random.uniform(0.5, 1))
                 pause = min(pause * 2, _PAUSE_MAX)
+            await self._parking.wait_closed()
         finally:
+            self._parking.drop_all()
             _stoppable.discard(self)
             if handle_signals and not _stoppable:
                 processes.handle_signals(None)
@@ -408,6 +412,8 @@ class Worker:
             loop.call_soon_threadsafe(lambda: self._outbox.put_progress(task, cut(text, _PROGRESS_BYTES_MAX)))
 
         saved = await self._cache.load(assigned, lambda fetch: self._ask(assigned.id, wire.FromWorker(fetch=fetch)))
+        if run := await self._parking.resume(assigned, saved, self._save, bill.add, output.write):
+            return await self._parking.outcome(assigned, run)
         has_few = len(saved) <= _FEW_RESULTS_MAX
         journal = Journal(saved) if has_few else await processes.in_thread("index", lambda: Journal(saved))
         input = await from_json(assigned.input_json or "null")
@@ -428,7 +434,9 @@ class Worker:
             _parts=parts,
             _write=output.write,
         )
-        return await parts.handle(lambda: self._call(task))
+        if len(saved) < parking.RESULTS_MIN:
+            return await parts.handle(lambda: self._call(task))
+        return await self._parking.outcome(assigned, self._parking.start(assigned, task, lambda: self._call(task)))
 
     async def _call(self, task: Task) -> Any:
         current.set(task)
