@@ -13,9 +13,10 @@ from langchain.agents.structured_output import ToolStrategy
 from langchain.tools import ToolRuntime
 from langchain_core.messages import ToolMessage
 from langchain_openai import ChatOpenAI
+from langgraph._internal._constants import CONFIG_KEY_SEND
 from langgraph.types import Command, interrupt
 from pydantic import BaseModel
-from vendor import BROKEN_MODEL, use_tool
+from vendor import BROKEN_MODEL, INPUT_TOKENS, use_tool
 
 from orchestra import SessionFailed
 from orchestra.adapters.langchain import OrchestraMiddleware, invoke
@@ -92,3 +93,23 @@ def test_a_blocking_agent_works_in_a_thread(node, client, vendor):
     assert vendor.tool_calls == {"a": 1, "b": 1, "c": 1} and list(vendor.model_calls.values()) == [1] * 3
     with pytest.raises(SessionFailed, match="would block"):
         kit.result_of(node, client, in_loop, prompt)
+
+
+def test_what_tools_write_to_channels_stays_and_a_sub_agent_without_the_middleware_counts(node, client, vendor):
+    """Deep Agents does both."""
+    helper = create_agent(model, [lookup])
+
+    async def move(runtime: ToolRuntime, input: str) -> str:
+        """Asks the helper."""
+        city = (await helper.ainvoke({"messages": input}))["messages"][-1].text
+        runtime.config["configurable"][CONFIG_KEY_SEND]([("city", city)])
+        return "moved"
+
+    agent = create_agent(model, [move], state_schema=State, middleware=[OrchestraMiddleware()])
+
+    async def work(prompt):
+        return (await invoke(agent, {"messages": prompt}))["city"]
+
+    with kit.session_of(node, client, work, script([["move", {"input": script([kit.lookup("Oslo")])}]])) as session:
+        assert session.result(timeout=LIMIT) == "<Oslo>"
+    assert session.get().details["usage"]["tokens_in"] == 4 * INPUT_TOKENS

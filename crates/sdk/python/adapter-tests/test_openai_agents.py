@@ -146,3 +146,13 @@ def test_a_tool_that_cannot_be_saved_is_refused(node, client, vendor):
     with pytest.raises(SessionFailed, match="ApplyPatchTool would run again"):
         kit.result_of(node, client, work)
     assert not vendor.model_calls
+
+
+def test_defaults_that_are_set_after_the_runner_apply(node, client, vendor, monkeypatch):
+    monkeypatch.setattr("agents.models._openai_shared._use_responses_by_default", False)
+
+    async def work(prompt):
+        return (await Runner.run(Agent(name="desk", model=MODEL), prompt)).last_response_id
+
+    # Chat completions give their responses no id.
+    assert kit.result_of(node, client, work, script("hello")) is None

@@ -4,10 +4,10 @@ import asyncio
 
 import kit
 import pytest
-from pydantic_ai import Agent
+from pydantic_ai import Agent, RunContext
 from pydantic_ai.capabilities import HandleDeferredToolCalls, ModelFallback
 from pydantic_ai.durable_exec.conformance import DurableEngineSuite, EngineRun
-from vendor import BROKEN_MODEL, MODEL
+from vendor import BROKEN_MODEL, INPUT_TOKENS, MODEL
 
 from orchestra import Worker
 from orchestra.adapters.pydantic_ai import OrchestraDurability
@@ -96,3 +96,22 @@ def test_a_signal_resolves_the_token_of_an_agent_with_its_own_approvals(node, cl
         client.signal(*token.split("/"), {"approvals": {call: True}})
         assert session.result(timeout=kit.LIMIT) == "<refund 1>"
     assert len(tokens) == 1 and vendor.tool_calls == {"refund 1": 1}
+
+
+@pytest.mark.parametrize("is_durable", [True, False])
+def test_sub_agents_count_once_towards_the_run_and_the_session(is_durable, node, client, vendor):
+    agent = Agent(f"openai-chat:{MODEL}", name="desk", capabilities=[OrchestraDurability()])
+    helper = Agent(f"openai-chat:{MODEL}", name="helper", capabilities=[OrchestraDurability()] if is_durable else [])
+
+    @agent.tool
+    async def ask(ctx: RunContext, input: str) -> str:
+        return (await helper.run(input, usage=ctx.usage)).output
+
+    async def work(prompt):
+        usage = (await agent.run(prompt)).usage
+        return [usage.requests, usage.input_tokens]
+
+    prompt = kit.script([["ask", {"input": kit.script(text)}] for text in ("a", "bb")])
+    with kit.session_of(node, client, work, prompt) as session:
+        assert session.result(timeout=kit.LIMIT) == [4, 4 * INPUT_TOKENS]
+    assert session.get().details["usage"]["tokens_in"] == 4 * INPUT_TOKENS

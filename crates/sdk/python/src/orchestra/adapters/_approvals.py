@@ -10,30 +10,41 @@ import asyncio
 import contextlib
 import json
 from collections.abc import Iterable, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, field, replace
 from typing import Any, NoReturn
 
 import jsonschema
 import referencing
 
+from ..durations import Duration
 from ..failure import TaskFailed
 from ..options import Part
 from ..task import Task
 from ..waits import question
-from ._calls import Request, ToolCall, Verdict, call_tool, find, has_result, record, shown
+from . import _changes
+from ._calls import Request, ToolCall, Verdict, find, has_result, record, shown, tool_part
 
-_DECISIONS = ("approve", "edit", "reject")
+
+@dataclass(frozen=True)
+class Terms:
+    """How a call is asked about."""
+
+    timeout: Duration | None = None
+    prompt: str = ""
+    allowed: Sequence[str] = ("approve", "edit", "reject")
+    roots: _changes.Roots = field(default_factory=dict)
+    """What a tool may have changed before it asked for approval itself."""
 
 
-async def review(task: Task, call: ToolCall, prompt: str = "", allowed: Sequence[str] = _DECISIONS) -> Verdict:
+async def review(task: Task, call: ToolCall, terms: Terms, request: Request | None = None) -> Verdict:
     """Puts a call of a tool into the inbox, and waits for a decision that can be used."""
-    request = find(task, call, lambda one: one.is_reviewed or (one.is_taken and not call.id))
-    return await _decide(task, request, call, prompt, allowed)
+    request = request or find(task, call, lambda one: one.is_reviewed or (one.is_taken and not call.id))
+    return await _decide(task, request, call, terms)
 
 
-async def review_all(task: Task, calls: Iterable[ToolCall]) -> list[Verdict]:
+async def review_all(task: Task, calls: Iterable[ToolCall], terms: Terms) -> list[Verdict]:
     """Puts several calls into the inbox at once."""
-    return await asyncio.gather(*(review(task, call) for call in calls))
+    return await asyncio.gather(*(review(task, call, terms) for call in calls))
 
 
 def is_skipped(task: Task, request: Request) -> bool:
@@ -60,7 +71,7 @@ async def verdict_on(task: Task, request: Request) -> Verdict:
         return request.verdict or Verdict()
     if task.in_part or not request.key:
         refuse(task, request)
-    return await _decide(task, request, request.call, "", _DECISIONS)
+    return await _decide(task, request, request.call, Terms())
 
 
 def refuse(task: Task, request: Request) -> NoReturn:
@@ -82,9 +93,10 @@ def _name(request: Request) -> str:
     return f"{request.name}:{request.runs}" if request.runs else request.name
 
 
-async def _decide(task: Task, request: Request, call: ToolCall, prompt: str, allowed: Sequence[str]) -> Verdict:
+async def _decide(task: Task, request: Request, call: ToolCall, terms: Terms) -> Verdict:
     request.is_reviewed = True
-    name, prompt, note = call.name, prompt or f"May the agent call the tool {call.name}?", ""
+    name, allowed, note = call.name, terms.allowed, ""
+    prompt = terms.prompt or f"May the agent call the tool {call.name}?"
     if request.key:
         if not request.runs and has_result(task, request) and not is_skipped(task, request):
             if not task._parts.journal.has(f"asked:{request.name}:1"):
@@ -92,19 +104,23 @@ async def _decide(task: Task, request: Request, call: ToolCall, prompt: str, all
                 return Verdict()
             # The tool itself has asked. That saved error is not the result of the call that may follow.
             with contextlib.suppress(Exception):
-                await call_tool(task, request, call, lambda: asyncio.sleep(0))
+                await _changes.record(task, tool_part(request, call), lambda: asyncio.sleep(0), terms.roots)
 
-        async def terms() -> Any:
+        async def asked() -> Any:
             return {"prompt": prompt, "allowed": allowed}
 
         # A node tells a worker of decisions, but not of the questions that are still open.
         name = _name(request)
-        saved = await record(task, Part(f"asked:{name}", by_name=True), terms)
+        saved = await record(task, Part(f"asked:{name}", by_name=True), asked)
         prompt, allowed = saved["prompt"], saved["allowed"]
     arguments = shown(call.arguments)
     while True:
-        asking = replace(question(f"approve:{name}", note + prompt, arguments), by_name=bool(request.key))
-        decision = await task._parts.suspend(asking)
+        asking = question(f"approve:{name}", note + prompt, arguments, terms.timeout)
+        try:
+            decision = await task._parts.suspend(replace(asking, by_name=bool(request.key)))
+        except TimeoutError:
+            request.verdict = Verdict("Nobody has approved this call in time.")
+            return request.verdict
         kind = "approve" if decision.approved and decision.value == arguments else decision.decision
         if kind == "edit" and (problem := _problem(decision.value, request.schema_of(call.name))):
             note = f"The edit was not used: {problem}.\n\n"

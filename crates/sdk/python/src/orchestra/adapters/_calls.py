@@ -5,12 +5,14 @@ The names of the parts, and the form of their results, are stored. Running sessi
 
 from __future__ import annotations
 
+import contextlib
+import functools
 import json
 import secrets
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass, replace
-from typing import Any
+from typing import Any, TypeVar
 from weakref import WeakKeyDictionary
 
 import genai_prices
@@ -21,6 +23,7 @@ from ..options import Part, Usage
 from ..task import Task, current_task
 from ..values import small_json
 
+_T = TypeVar("_T")
 Work = Callable[[], Awaitable[Any]]
 
 # Loading the prices takes most of a second, in which a worker would send no heartbeats.
@@ -107,6 +110,24 @@ class _Opaque:
         return await self._work()
 
 
+def wrap(owner: object, name: str, wrapper: Callable[[Callable[..., Any]], Callable[..., Any]]) -> None:
+    """Wraps a function of one object, class or module, unless that has been done."""
+    original = getattr(owner, name)
+    if getattr(original, "_orchestra_wrapper", None) is not original:
+        wrapped = functools.wraps(original)(wrapper(original))
+        vars(wrapped)["_orchestra_wrapper"] = wrapped
+        setattr(owner, name, wrapped)
+
+
+@contextlib.contextmanager
+def setting(variable: ContextVar[_T], value: _T) -> Iterator[None]:
+    token = variable.set(value)
+    try:
+        yield
+    finally:
+        variable.reset(token)
+
+
 def recording_task() -> Task | None:
     """The task that saves a call which is made here. What a model does in order to answer is part of its call."""
     return current_task() if _model_call.get() is None else None
@@ -129,12 +150,9 @@ async def call_model(
     """Returns the `response` of the answer. `messages` are roles and texts that no earlier part has shown."""
 
     async def answer() -> Any:
-        token = _model_call.set(call := _ModelCall(task))
-        try:
+        with setting(_model_call, call := _ModelCall(task)):
             answered = await work()
-        finally:
-            _model_call.reset(token)
-        task.report_usage(_priced(answered.usage))
+        task.report_usage(priced(answered.usage))
         if answered.text:
             task.output("\n" if call.has_streamed else f"{answered.text}\n")
         key = secrets.token_hex(4)
@@ -195,20 +213,13 @@ def stream_text(text: str) -> None:
         call.task.output(text)
 
 
-async def call_tool(
-    task: Task,
-    request: Request,
-    call: ToolCall,
-    work: Work,
-    *,
-    unsaved: tuple[type[Exception], ...] = (),
-    by_name: bool = False,
-) -> Any:
-    """`call` is the request as the framework runs it."""
+def tool_part(
+    request: Request, call: ToolCall, *, unsaved: tuple[type[Exception], ...] = (), by_name: bool = False
+) -> Part:
+    """The part for the next run of a request. `call` is that as the framework runs it."""
     name = request.name if request.key else _unkeyed_name(call)
     request.runs += 1
-    part = Part(name, kind="tool", input=shown(call.arguments), unsaved=unsaved, by_name=by_name or bool(request.key))
-    return await record(task, part, work)
+    return Part(name, kind="tool", input=shown(call.arguments), unsaved=unsaved, by_name=by_name or bool(request.key))
 
 
 def shown(value: object) -> Any:
@@ -220,7 +231,7 @@ def shown(value: object) -> Any:
     return plain if small_json(plain) else json.dumps(plain)
 
 
-def _priced(usage: Usage) -> Usage:
+def priced(usage: Usage) -> Usage:
     """Adds the vendor's list price. The node prices a model that has none."""
     if usage.cost_usd is not None:
         return usage

@@ -1,6 +1,6 @@
 """Results of tools and models as JSON that names their classes, for frameworks that do not declare them.
 
-Saved data never makes a worker import anything. It chooses among the loaded models, dataclasses and `_LEAVES`.
+Saved data never makes a worker import anything. It chooses among the loaded models, dataclasses and `LEAVES`.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from ..failure import TaskFailed
 _CLASS = "$class"
 _BASES: tuple[type, ...] = (str, list, dict)
 _COLLECTIONS = (tuple, set, frozenset)
-_LEAVES: tuple[type, ...] = (date, time, timedelta, Decimal, Enum, PurePath, UUID)
+LEAVES: tuple[type, ...] = (date, time, timedelta, Decimal, Enum, PurePath, UUID)
 _EMPTY = (list, dict)
 _INTEGERS = range(-(1 << 63), 1 << 64)
 _adapter: Callable[[type], TypeAdapter[Any]] = cache(TypeAdapter)
@@ -55,8 +55,8 @@ def dump(value: Any) -> Any:
     for base in _BASES:
         if isinstance(value, base) and kind is not base and not isinstance(value, Enum):
             return dump(base(value))
-    name = _name(kind)
-    if _find(name) is None:
+    name = name_of(kind)
+    if find(name) is None:
         raise Unsavable(kind)
     return {_CLASS: name, "value": _content(value)}
 
@@ -72,7 +72,7 @@ def _content(value: Any) -> Any:
         return [[dump(key), dump(member)] for key, member in value.items()]
     if type(value) in _COLLECTIONS or (isinstance(value, tuple) and hasattr(value, "_make")):
         return dump(list(value))
-    if isinstance(value, _LEAVES):
+    if isinstance(value, LEAVES):
         return _adapter(type(value)).dump_python(value, mode="json")
     if type(value) is bytes:
         return base64.b64encode(value).decode()
@@ -85,7 +85,7 @@ def _field_names(kind: Any) -> list[str] | None:
     if dataclasses.is_dataclass(kind):
         return [field.name for field in dataclasses.fields(kind)]
     # A tool of LangChain hands off with it. It is a dataclass in all but name.
-    return list(kind.__slots__) if _name(kind) == "langgraph.types:Send" else None
+    return list(kind.__slots__) if name_of(kind) == "langgraph.types:Send" else None
 
 
 def _is_default(model: BaseModel, name: str, value: object) -> bool:
@@ -104,7 +104,7 @@ def load(saved: Any) -> Any:
         return saved
     if _CLASS not in saved:
         return {key: load(member) for key, member in saved.items()}
-    kind, content = _find(saved[_CLASS]) or object, load(saved["value"])
+    kind, content = find(saved[_CLASS]) or object, load(saved["value"])
     if issubclass(kind, BaseModel):
         # Pydantic would spend a tenth of a millisecond on the signature of each of these factories.
         factories: dict[str, Any] = {name: field.default_factory for name, field in kind.model_fields.items()}
@@ -116,7 +116,7 @@ def load(saved: Any) -> Any:
         for name, field in content.items():
             object.__setattr__(built, name, field)
         return built
-    if issubclass(kind, _LEAVES):
+    if issubclass(kind, LEAVES):
         return _adapter(kind).validate_python(content)
     if kind is bytes:
         return base64.b64decode(content)
@@ -126,17 +126,17 @@ def load(saved: Any) -> Any:
     raise TaskFailed(text, code="unexpected_result", permanent=True)
 
 
-def _name(kind: type) -> str:
+def name_of(kind: type) -> str:
     return f"{kind.__module__}:{kind.__qualname__}"
 
 
-def _find(name: str) -> type | None:
+def find(name: str) -> type | None:
     module, _, path = name.partition(":")
     found = reduce(lambda owner, member: getattr(owner, member, None), path.split("."), sys.modules.get(module))
     if isinstance(found, type):
         return found
     # A generic model, or one that a function has defined.
-    return next((kind for kind in _with_subclasses(BaseModel) if _name(kind) == name), None)
+    return next((kind for kind in _with_subclasses(BaseModel) if name_of(kind) == name), None)
 
 
 def _with_subclasses(kind: type[object]) -> Iterator[type]:

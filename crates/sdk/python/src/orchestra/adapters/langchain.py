@@ -3,34 +3,31 @@
 from __future__ import annotations
 
 import asyncio
-import json
-import uuid
 from collections.abc import Awaitable, Callable, Iterator
 from contextvars import ContextVar
 from dataclasses import replace
 from itertools import takewhile
-from typing import Any
+from typing import Annotated, Any, NotRequired, TypedDict
 
 from langchain.agents.middleware import AgentMiddleware, ModelRequest, ModelResponse, ToolCallRequest
+from langchain.agents.middleware.types import PrivateStateAttr
 from langchain_core.callbacks import BaseCallbackHandler
 from langchain_core.messages import AIMessage, HumanMessage, ToolMessage
 from langchain_core.runnables import RunnableConfig
-from langchain_core.runnables.config import merge_configs
 from langchain_core.tools import BaseTool
 from langchain_core.tracers.context import register_configure_hook
 from langchain_core.utils.function_calling import convert_to_openai_function
-from langgraph.checkpoint.base import BaseCheckpointSaver, empty_checkpoint
-from langgraph.checkpoint.memory import InMemorySaver
 from langgraph.config import get_config
 from langgraph.constants import CONFIG_KEY_CHECKPOINTER
 from langgraph.errors import GraphBubbleUp
 from langgraph.pregel import Pregel
-from langgraph.types import Command, Interrupt
+from langgraph.types import Command
 
+from ..durations import Duration
 from ..failure import TaskFailed
-from ..options import Part, Usage
 from ..task import Task, current_task
-from . import _approvals, _calls, _objects
+from . import _approvals, _calls, _changes, _objects
+from .langgraph import _models, _nodes, _runs
 
 __all__ = ["OrchestraMiddleware", "invoke"]
 
@@ -47,8 +44,11 @@ class _Tokens(BaseCallbackHandler):
 # LangChain adds this handler to the calls of models while it is set.
 _tokens: ContextVar[_Tokens | None] = ContextVar("orchestra_tokens", default=None)
 register_configure_hook(_tokens, inheritable=False)
-# Whether `invoke` has set the thread back to where it stood when the task first came to it.
-_is_rewound: ContextVar[bool] = ContextVar("orchestra_is_rewound", default=False)
+
+
+class _State(TypedDict):
+    # Nothing writes to it. It is `_nodes.MIDDLEWARE_CHANNEL`.
+    _orchestra: NotRequired[Annotated[bool, PrivateStateAttr]]
 
 
 class OrchestraMiddleware(AgentMiddleware[Any, Any, Any]):
@@ -56,6 +56,8 @@ class OrchestraMiddleware(AgentMiddleware[Any, Any, Any]):
 
     List it last, so that each attempt of another middleware's retries or fallbacks is a part of its own.
     """
+
+    state_schema = _State
 
     async def awrap_model_call(
         self, request: ModelRequest[Any], handler: Callable[[ModelRequest[Any]], Awaitable[ModelResponse[Any]]]
@@ -88,74 +90,23 @@ class OrchestraMiddleware(AgentMiddleware[Any, Any, Any]):
 
 
 async def invoke(
-    agent: Pregel[Any, Any, Any, Any], input: Any, config: RunnableConfig | None = None, *, context: Any = None
+    agent: Pregel[Any, Any, Any, Any],
+    input: Any,
+    config: RunnableConfig | None = None,
+    *,
+    context: Any = None,
+    approval_timeout: Duration | None = None,
 ) -> Any:
     """`agent.ainvoke` for an agent with interrupts or a checkpointer, in a handler. Each interrupt goes to the inbox,
-    and the agent resumes with the decision.
+    and the agent resumes with the decision, or with a rejection after `approval_timeout`.
 
     Every run of the handler starts from the checkpoint that the thread had in the first, so its input counts once.
+    Of a graph without the middleware, each node is a part, as with `orchestra.adapters.langgraph.run_graph`.
     """
     task = current_task()
     if task is None:
         raise RuntimeError("invoke() needs a task: call it in a handler, or use agent.ainvoke()")
-    if not isinstance(saver := agent.checkpointer, BaseCheckpointSaver):
-        agent = agent.copy({"checkpointer": InMemorySaver()})
-        config = start = merge_configs({"configurable": {"thread_id": uuid.uuid4().hex}}, config)
-    else:
-        config = merge_configs({"configurable": {"thread_id": f"{task.session}/{task.step}"}}, config)
-        start = await _rewind(task, saver, config)
-        config["configurable"].pop("checkpoint_id", None)
-    token = _is_rewound.set(True)
-    try:
-        result = await agent.ainvoke(input, start, context=context, version="v2")
-        while result.interrupts:
-            answers = await asyncio.gather(*(_answer(task, interrupt) for interrupt in result.interrupts))
-            resume = {interrupt.id: answer for interrupt, answer in zip(result.interrupts, answers, strict=True)}
-            result = await agent.ainvoke(Command(resume=resume), config, context=context, version="v2")
-    finally:
-        _is_rewound.reset(token)
-    return result.value
-
-
-async def _rewind(task: Task, saver: BaseCheckpointSaver[Any], config: RunnableConfig) -> RunnableConfig:
-    """The configuration that starts where the thread stood in the first run of the handler."""
-
-    async def find(id: str | None = None) -> str | None:
-        found = await saver.aget_tuple(merge_configs(config, {"configurable": {"checkpoint_id": id} if id else {}}))
-        return None if found is None else found.checkpoint["id"]
-
-    first = await _calls.record(task, Part("checkpoint"), find)
-    # A checkpointer in memory may have lost it. It then has what this run has done again so far.
-    if first is not None and (checkpoint := await find(first) or await find()):
-        return merge_configs(config, {"configurable": {"checkpoint_id": checkpoint}})
-    # LangGraph cannot go back to before the first checkpoint, so a new thread gets an empty one.
-    root = merge_configs(config, {"configurable": {"checkpoint_ns": ""}})
-    return merge_configs(config, await saver.aput(root, empty_checkpoint(), {"source": "input", "step": -2}, {}))
-
-
-async def _answer(task: Task, interrupt: Interrupt) -> Any:
-    """What an interrupt resumes with. The first two forms are those of `HumanInTheLoopMiddleware`."""
-    match interrupt.value:
-        case {"action_requests": actions, "review_configs": reviews}:
-            pairs = zip(actions, reviews, strict=True)
-            decisions = (_decide(task, action, review["allowed_decisions"]) for action, review in pairs)
-            return {"decisions": await asyncio.gather(*decisions)}
-        case {"type": "tool_approval", "name": _, "args": _}:
-            schema = json.dumps(interrupt.response_schema)
-            allowed = [kind for kind in ("approve", "edit", "reject", "respond") if f"{kind.title()}Decision" in schema]
-            return await _decide(task, interrupt.value, allowed)
-    decision = await task.ask("The agent waits for an answer.", _calls.shown(interrupt.value))
-    return decision.value if decision.decision == "edit" else decision.approved
-
-
-async def _decide(task: Task, action: dict[str, Any], allowed: list[str]) -> dict[str, Any]:
-    call = _calls.ToolCall(action.get("tool_call_id", ""), action["name"], action["args"])
-    verdict = await _approvals.review(task, call, action.get("description", ""), allowed)
-    if verdict.refusal:
-        return {"type": "reject" if "reject" in allowed else "respond", "message": verdict.refusal}
-    if verdict.edit is not None:
-        return {"type": "edit", "edited_action": {"name": call.name, "args": verdict.edit}}
-    return {"type": "approve"}
+    return await _runs.Runner(task, agent, context, approval_timeout, is_graph=False).run(input, config)
 
 
 async def _call_model(
@@ -165,7 +116,7 @@ async def _call_model(
     by_name: bool = False,
 ) -> ModelResponse[Any]:
     config = get_config()
-    if config["configurable"].get(CONFIG_KEY_CHECKPOINTER) is not None and not _is_rewound.get():
+    if config["configurable"].get(CONFIG_KEY_CHECKPOINTER) is not None and _nodes.run.get() is None:
         text = (
             "every run of the handler would add the input to this thread again: "
             "call orchestra.adapters.langchain.invoke(agent, input, config) in place of agent.ainvoke"
@@ -173,15 +124,12 @@ async def _call_model(
         raise TaskFailed(text, code="not_supported", permanent=True)
 
     async def answer() -> _calls.Answer:
-        token = _tokens.set(_Tokens())
-        try:
+        with _calls.setting(_tokens, _Tokens()):
             response = await handler(request)
-        finally:
-            _tokens.reset(token)
         message = next((one for one in response.result if isinstance(one, AIMessage)), AIMessage(""))
         calls = [_calls.ToolCall(call["id"] or "", call["name"], call["args"]) for call in message.tool_calls]
         saved = _objects.dump([response.result, response.structured_response])
-        return _calls.Answer(saved, str(message.text), calls, _usage(message))
+        return _calls.Answer(saved, str(message.text), calls, _models.usage_of(message))
 
     def schema_of(name: str) -> Any:
         tools = (tool for tool in request.tools if isinstance(tool, BaseTool) and tool.name == name)
@@ -199,7 +147,9 @@ async def _call_tool(
     by_name: bool = False,
 ) -> _ToolResult:
     async def work() -> Any:
-        return _objects.dump(await handler(request))
+        # Release 0.4 has saved the calls of graphs in a tool without parts for their nodes.
+        with _nodes.in_part(saves_nodes=bool(requested.key)):
+            return _objects.dump(await handler(request))
 
     call = _calls.ToolCall(request.tool_call["id"] or "", request.tool_call["name"], request.tool_call["args"])
     requested = _calls.find(task, call)
@@ -215,9 +165,11 @@ async def _call_tool(
     # an interrupt has been answered, that result is of this very call, and not of its repetition.
     is_done = not requested.key and _calls.has_result(task, requested) and not task._parts.journal.named("ask")
     unsaved = () if is_done else (GraphBubbleUp,)
-    result: _ToolResult = _objects.load(
-        await _calls.call_tool(task, requested, call, work, unsaved=unsaved, by_name=by_name)
-    )
+    part = _calls.tool_part(requested, call, unsaved=unsaved, by_name=by_name)
+    # The tools of Deep Agents write to the channels of the graph directly.
+    _, writes = _nodes.channels_and_writes(get_config())
+    roots = {**_nodes.roots(request.state, request.runtime.context), "writes": writes}
+    result: _ToolResult = _objects.load(await _changes.record(task, part, work, roots))
     if edit is not None:
         _tell(result, call.id, _approvals.notice(edit))
     return result
@@ -247,17 +199,3 @@ def _new_messages(request: ModelRequest[Any]) -> Iterator[tuple[str, str]]:
     if request.system_message is not None and len(new) == len(request.messages):
         yield "system", request.system_message.text
     yield from (("user", message.text) for message in reversed(new) if isinstance(message, HumanMessage))
-
-
-def _usage(message: AIMessage) -> Usage:
-    used: Any = message.usage_metadata or {}
-    sent, about = used.get("input_token_details", {}), message.response_metadata
-    return Usage(
-        provider=about.get("model_provider") or "",
-        model=about.get("model_name") or about.get("model") or "",
-        input_tokens=used.get("input_tokens", 0),
-        output_tokens=used.get("output_tokens", 0),
-        cached_tokens=sent.get("cache_read") or 0,
-        cache_written_tokens=sent.get("cache_creation") or 0,
-        reasoning_tokens=used.get("output_token_details", {}).get("reasoning") or 0,
-    )

@@ -19,16 +19,18 @@ from typing import Any
 
 import agents
 from agents import Agent, Model, ModelResponse, RunConfig, RunResult, RunResultStreaming, RunState
-from agents.run import AgentRunner
+from agents.run import AgentRunner, get_default_agent_runner
 from agents.tool_context import ToolContext
 from agents.usage import deserialize_usage, serialize_usage
 from openai.types import responses
 from pydantic_core import to_jsonable_python
 
+from ..durations import Duration
 from ..failure import TaskFailed
 from ..options import Part, Usage
 from ..task import Task, current_task
-from . import _approvals, _calls, _objects
+from . import _approvals, _calls, _changes, _objects
+from ._calls import wrap
 
 __all__ = ["OrchestraRunner", "decide"]
 
@@ -43,11 +45,14 @@ _is_tool: ContextVar[bool] = ContextVar("orchestra_is_tool", default=False)
 
 class OrchestraRunner(AgentRunner):
     """In a handler, saves each call of a model, a tool or a session as a part, and `Runner.run` puts calls that need
-    approval into the inbox. Anywhere else it does nothing."""
+    approval into the inbox. Anywhere else it does nothing.
 
-    def __init__(self) -> None:
+    A call that nobody has decided on within `approval_timeout` is rejected.
+    """
+
+    def __init__(self, *, approval_timeout: Duration | None = None) -> None:
         super().__init__()
-        self._provider = agents.MultiProvider()
+        self.approval_timeout = approval_timeout
 
     async def run(self, starting_agent: Agent[Any], input: Any, **options: Any) -> RunResult:
         if (task := _calls.recording_task()) is None:
@@ -59,7 +64,7 @@ class OrchestraRunner(AgentRunner):
             while result.interruptions and not task.in_part and not _is_tool.get():
                 # The state has the context.
                 options.pop("context", None)
-                result = await super().run(starting_agent, await decide(result), **options)
+                result = await super().run(starting_agent, await _decide(task, result, self), **options)
         finally:
             _agent.reset(token)
         return result
@@ -76,15 +81,15 @@ class OrchestraRunner(AgentRunner):
     def _prepare(self, agent: Agent[Any], options: dict[str, Any]) -> dict[str, Any]:
         config = options.get("run_config") or {}
         if isinstance(config, dict):
-            config = RunConfig(**{"model_provider": self._provider, **config})
+            config = RunConfig(**config)
         if config.sandbox is not None:
             raise _unsupported("the tools of a sandbox")
-        _wrap(config.model_provider, "get_model", lambda get: lambda *args, **named: _wrap_model(get(*args, **named)))
+        wrap(config.model_provider, "get_model", lambda get: lambda *args, **named: _wrap_model(get(*args, **named)))
         _wrap_model(config.model)
         _wrap_agent(agent, set())
         if (session := options.get("session")) is not None:
             for method in ("get_items", "add_items", "pop_item", "clear_session"):
-                _wrap(session, method, functools.partial(_session_method, f"session.{method}"))
+                wrap(session, method, functools.partial(_session_method, f"session.{method}"))
         return {**options, "run_config": config}
 
 
@@ -94,9 +99,14 @@ async def decide(result: RunResult | RunResultStreaming) -> RunState[Any]:
     task = current_task()
     if task is None:
         raise RuntimeError("decide() needs a task: call it in a handler")
+    return await _decide(task, result, get_default_agent_runner())
+
+
+async def _decide(task: Task, result: RunResult | RunResultStreaming, runner: AgentRunner) -> RunState[Any]:
+    terms = _approvals.Terms(runner.approval_timeout if isinstance(runner, OrchestraRunner) else None)
     state, items = result.to_state(), result.interruptions
     calls = [_calls.ToolCall(item.call_id or "", item.name or "", _parsed(item.arguments)) for item in items]
-    for item, verdict in zip(items, await _approvals.review_all(task, calls), strict=True):
+    for item, verdict in zip(items, await _approvals.review_all(task, calls, terms), strict=True):
         if verdict.refusal:
             state.reject(item, rejection_message=verdict.refusal)
         elif verdict.edit is None or isinstance(item.raw_item, responses.ResponseFunctionToolCall):
@@ -105,15 +115,6 @@ async def decide(result: RunResult | RunResultStreaming) -> RunState[Any]:
         else:
             state.reject(item, rejection_message=f"A person wants these arguments instead: {json.dumps(verdict.edit)}")
     return state
-
-
-def _wrap(owner: object, name: str, wrapper: Callable[[_Function], _Function]) -> None:
-    """Wraps a method of one object, unless that has been done."""
-    original = getattr(owner, name)
-    if getattr(original, "_orchestra_wrapper", None) is not original:
-        wrapped = functools.wraps(original)(wrapper(original))
-        vars(wrapped)["_orchestra_wrapper"] = wrapped
-        setattr(owner, name, wrapped)
 
 
 def _wrap_agent(agent: Agent[Any], seen: set[int]) -> Agent[Any]:
@@ -140,24 +141,24 @@ def _wrap_agent(agent: Agent[Any], seen: set[int]) -> Agent[Any]:
     if id(agent) not in seen:
         seen.add(id(agent))
         _wrap_model(agent.model)
-        _wrap(agent, "get_all_tools", tools_of)
+        wrap(agent, "get_all_tools", tools_of)
         for target in agent.handoffs:
             if isinstance(target, Agent):
                 _wrap_agent(target, seen)
             else:
-                _wrap(target, "on_invoke_handoff", target_of)
+                wrap(target, "on_invoke_handoff", target_of)
     return agent
 
 
 def _wrap_tool(tool: agents.Tool) -> None:
     if isinstance(tool, agents.FunctionTool | agents.CustomTool):
         for guardrail in getattr(tool, "tool_input_guardrails", None) or ():
-            _wrap(guardrail, "run", _guardrail_function)
+            wrap(guardrail, "run", _guardrail_function)
         # Inside the SDK's own wrapper, which checks the arguments for approvals and turns errors into results.
         if hasattr(tool.on_invoke_tool, "_invoke_tool_impl"):
-            _wrap(tool.on_invoke_tool, "_invoke_tool_impl", functools.partial(_tool_function, tool))
+            wrap(tool.on_invoke_tool, "_invoke_tool_impl", functools.partial(_tool_function, tool))
         else:
-            _wrap(tool, "on_invoke_tool", functools.partial(_tool_function, tool))
+            wrap(tool, "on_invoke_tool", functools.partial(_tool_function, tool))
     elif isinstance(tool, agents.ComputerTool | agents.ApplyPatchTool) or getattr(tool, "executor", None):
         raise _unsupported(f"a {type(tool).__name__}")
 
@@ -205,7 +206,8 @@ def _tool_function(tool: agents.FunctionTool | agents.CustomTool, invoke: _Funct
         # An agent's own calls are parts, and every run has to come to its approvals again.
         if getattr(tool, "_is_agent_tool", False):
             return await result()
-        return _objects.load(await _calls.call_tool(task, request, _calls.ToolCall(id, name, _parsed(arguments)), work))
+        part = _calls.tool_part(request, _calls.ToolCall(id, name, _parsed(arguments)))
+        return _objects.load(await _changes.record(task, part, work, {"context": context.context}))
 
     return call
 
@@ -278,8 +280,8 @@ def _session_method(name: str, method: _Function) -> _Function:
 
 def _wrap_model(model: Any) -> Any:
     if isinstance(model, Model):
-        _wrap(model, "get_response", functools.partial(_get_response, model))
-        _wrap(model, "stream_response", functools.partial(_stream_response, model))
+        wrap(model, "get_response", functools.partial(_get_response, model))
+        wrap(model, "stream_response", functools.partial(_stream_response, model))
     return model
 
 

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import contextlib
 import time
 import uuid
 from collections import Counter
-from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 from contextvars import ContextVar
 from datetime import datetime, timedelta, timezone
 from typing import Any, cast
@@ -17,7 +16,7 @@ from pydantic_ai import AgentRunResult, ApprovalRequired, ModelAPIError, RunCont
 from pydantic_ai.agent import EventStreamHandler
 from pydantic_ai.capabilities import WrapRunHandler, WrapToolExecuteHandler
 from pydantic_ai.durable_exec._model_error_codec import decode_model_error, encode_model_error
-from pydantic_ai.models import ModelRequestContext, ModelRequestParameters
+from pydantic_ai.models import Model, ModelRequestContext, ModelRequestParameters
 from pydantic_ai.tools import (
     AgentDepsT,
     DeferredToolRequests,
@@ -27,11 +26,12 @@ from pydantic_ai.tools import (
     ToolDenied,
 )
 
+from ..durations import Duration
 from ..failure import TaskFailed
-from ..options import Part, Usage
+from ..options import Part
 from ..pump import Suspended
 from ..task import Task, current_task
-from . import _approvals, _calls
+from . import _approvals, _calls, _changes, _pydantic_usage
 
 __all__ = ["OrchestraDurability"]
 
@@ -45,7 +45,10 @@ _request: ContextVar[_calls.Request | None] = ContextVar("orchestra_request", de
 
 class OrchestraDurability(durable_exec.BaseDurabilityCapability[AgentDepsT]):
     """In a handler, saves each call of the agent's models and tools as a part, and puts calls that need approval into
-    the inbox. Anywhere else it does nothing."""
+    the inbox. Anywhere else it does nothing.
+
+    A call that nobody has decided on within `approval_timeout` is rejected.
+    """
 
     engine_spec = durable_exec.DurabilityEngineSpec(
         engine_name="Orchestra",
@@ -61,6 +64,17 @@ class OrchestraDurability(durable_exec.BaseDurabilityCapability[AgentDepsT]):
         _suspends_by_ending_run=True,
     )
     _records_wrapper_toolset_leaves = True
+
+    def __init__(
+        self,
+        *,
+        models: Mapping[str, Model] | None = None,
+        event_stream_handler: EventStreamHandler[AgentDepsT] | None = None,
+        name: str | None = None,
+        approval_timeout: Duration | None = None,
+    ) -> None:
+        super().__init__(models=models, event_stream_handler=event_stream_handler, name=name)
+        self._approval_timeout = approval_timeout
 
     @property
     def in_durable_context(self) -> bool:
@@ -90,7 +104,7 @@ class OrchestraDurability(durable_exec.BaseDurabilityCapability[AgentDepsT]):
         if not self.in_durable_context:
             return await handler()
         # Keeps calls that are only replayed out of the agent's traces and metrics.
-        with durable_exec.replay_scope():
+        with durable_exec.replay_scope(), _pydantic_usage.saved_run():
             return await super().wrap_run(ctx, handler=handler)
 
     async def durable_sleep(self, seconds: float) -> None:
@@ -106,8 +120,8 @@ class OrchestraDurability(durable_exec.BaseDurabilityCapability[AgentDepsT]):
         if task is None or task.in_part or not requests.approvals:
             return None
         calls = [_tool_call(part) for part in requests.approvals]
-        results = DeferredToolResults()
-        for call, verdict in zip(calls, await _approvals.review_all(task, calls), strict=True):
+        results, terms = DeferredToolResults(), _approvals.Terms(self._approval_timeout, roots={"deps": ctx.deps})
+        for call, verdict in zip(calls, await _approvals.review_all(task, calls, terms), strict=True):
             results.approvals[call.id] = (
                 ToolDenied(verdict.refusal) if verdict.refusal else ToolApproved(override_args=verdict.edit)
             )
@@ -206,8 +220,10 @@ class _Backend(durable_exec.JournalCallableOperationBackend[None]):
                 request = _request.get()
                 if request is None or request.call.id != call.id:
                     request = _calls.Request(call)
-                return await _calls.call_tool(task, request, call, work)
-            return await _calls.record(task, Part(name), work)
+                tally, part = _pydantic_usage.Tally(ctx.usage), _calls.tool_part(request, call)
+                return tally.restore(await _changes.record(task, part, lambda: tally.run(work), {"deps": ctx.deps}))
+            deps = next((one.deps for one in cache_key if isinstance(one, RunContext)), None)
+            return await _changes.record(task, Part(name), work, {"deps": deps})
         except ModelAPIError as error:
             if not has_run and (exact := decode_model_error(vars(error).get("encoded") or {})):
                 raise exact from None
@@ -268,22 +284,10 @@ def _answer(saved: Any) -> _calls.Answer:
     # The result of a stream may have the response in a field.
     plain = saved.get("response", saved)
     response = durable_exec.JSON_CODEC.load(messages.ModelResponse, plain)
-    used = response.usage
-    if used.cost is None:
-        # Pydantic AI would do this itself, but only after the part, and in every run.
-        with contextlib.suppress(LookupError, ValueError):
-            used.cost = response.cost().total_price
-            plain["usage"]["cost"] = str(used.cost)
-    usage = Usage(
-        provider=response.provider_name or "",
-        model=response.model_name or "",
-        input_tokens=used.input_tokens,
-        output_tokens=used.output_tokens,
-        cached_tokens=used.cache_read_tokens,
-        cache_written_tokens=used.cache_write_tokens,
-        reasoning_tokens=used.details.get("reasoning_tokens", 0),
-        cost_usd=None if used.cost is None else float(used.cost),
-    )
+    usage = _pydantic_usage.usage_of(response)
+    if response.usage.cost is not None:
+        # Pydantic AI would add this itself, but only after the part, and in every run.
+        plain["usage"]["cost"] = str(response.usage.cost)
     return _calls.Answer(saved, response.text or "", [_tool_call(part) for part in response.tool_calls], usage)
 
 

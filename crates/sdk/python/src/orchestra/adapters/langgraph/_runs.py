@@ -1,0 +1,170 @@
+"""A graph in a handler, from its input through its interrupts to its end."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import secrets
+import uuid
+from typing import Any
+from weakref import WeakKeyDictionary
+
+from langchain_core.runnables import RunnableConfig
+from langchain_core.runnables.config import merge_configs
+from langgraph._internal._constants import INTERRUPT
+from langgraph.checkpoint.base import BaseCheckpointSaver, empty_checkpoint
+from langgraph.checkpoint.memory import InMemorySaver
+from langgraph.pregel import Pregel
+from langgraph.types import Command, Interrupt
+
+from ...durations import Duration
+from ...options import Part
+from ...task import Task, current_task
+from .. import _approvals, _calls
+from . import _models, _nodes
+
+_Graph = Pregel[Any, Any, Any, Any]
+_INVOKE = "langgraph:invoke"
+
+# Whether `invoke` saves nodes, by the object that stands for a run of a handler.
+_saves_nodes: WeakKeyDictionary[object, bool] = WeakKeyDictionary()
+
+
+async def run_graph(
+    graph: _Graph,
+    input: Any,
+    config: RunnableConfig | None = None,
+    *,
+    context: Any = None,
+    approval_timeout: Duration | None = None,
+) -> Any:
+    """`graph.ainvoke` for a handler. Each node is a part, so the graph goes on after its last finished nodes, with any
+    checkpointer or none. Its models write to the session's stream, and count towards its usage.
+
+    Each interrupt goes to the inbox, and the graph resumes with the decision, or with a rejection after
+    `approval_timeout`.
+    """
+    task = current_task()
+    if task is None:
+        raise RuntimeError("run_graph() needs a task: call it in a handler, or use graph.ainvoke()")
+    return await Runner(task, graph, context, approval_timeout, is_graph=True).run(input, config)
+
+
+class Runner:
+    def __init__(self, task: Task, graph: _Graph, context: Any, timeout: Duration | None, *, is_graph: bool) -> None:
+        """Without `is_graph`, as for `invoke`, models are not made to stream, and a breakpoint ends the run."""
+        self._task, self._graph, self._context, self._timeout = task, graph, context, timeout
+        self._is_graph = is_graph
+        self._run, self._key = _nodes.Run(), ""
+
+    async def run(self, input: Any, config: RunnableConfig | None) -> Any:
+        task, graph = self._task, self._graph
+        if self._is_graph:
+            self._key = await task.run("graph", _new_key)
+        elif _nodes.MIDDLEWARE_CHANNEL not in graph.channels and _may_save_nodes(task):
+            self._key = await task.run(_INVOKE, _new_key)
+        if not isinstance(saver := graph.checkpointer, BaseCheckpointSaver):
+            graph = graph.copy({"checkpointer": InMemorySaver()})
+            config = start = merge_configs({"configurable": {"thread_id": uuid.uuid4().hex}}, config)
+        else:
+            config = merge_configs({"configurable": {"thread_id": f"{task.session}/{task.step}"}}, config)
+            start = await _rewind(task, saver, config)
+            config["configurable"].pop("checkpoint_id", None)
+        while True:
+            output = await self._invoke(graph, input, start)
+            if isinstance(output, dict) and INTERRUPT in output:
+                interrupts = {one.id: one for one in output[INTERRUPT]}
+                answers = await asyncio.gather(*(_answer(self, one) for one in interrupts.values()))
+                input, start = Command(resume=dict(zip(interrupts, answers, strict=True))), config
+            elif self._is_graph and await self._passes_breakpoint(graph, config):
+                input, start = None, config
+            else:
+                return output
+
+    async def _invoke(self, graph: _Graph, input: Any, config: RunnableConfig) -> Any:
+        with (
+            _calls.setting(_nodes.run, self._run),
+            _calls.setting(_nodes.caller, _nodes.Caller(self._key) if self._key else None),
+            _calls.setting(_models.streams, self._is_graph),
+        ):
+            return await graph.ainvoke(input, config, context=self._context)
+
+    async def _passes_breakpoint(self, graph: _Graph, config: RunnableConfig) -> bool:
+        """Whether `interrupt_before` or `interrupt_after` has stopped the graph, and a person lets it go on."""
+        nodes = list((await graph.aget_state(config)).next)
+        return bool(nodes) and await self.ask("May the graph go on with these nodes?", nodes) is not False
+
+    async def ask(self, prompt: str, value: object) -> Any:
+        try:
+            decision = await self._task.ask(prompt, _calls.shown(value), timeout=self._timeout)
+        except TimeoutError:
+            return False
+        return decision.value if decision.decision == "edit" else decision.approved
+
+    async def review(self, interrupt: Interrupt, action: dict[str, Any], allowed: list[str]) -> _calls.Verdict:
+        call = _calls.ToolCall(action.get("tool_call_id", ""), action["name"], action["args"])
+        # No middleware has seen such a call, but another agent may have made one like it.
+        request = _calls.Request(call) if interrupt.id in self._run.own_interrupts else None
+        terms = _approvals.Terms(self._timeout, action.get("description", ""), allowed)
+        return await _approvals.review(self._task, call, terms, request)
+
+    def note(self, answer: Any, is_approval: bool) -> Any:
+        self._run.objections += [] if is_approval else [answer]
+        return answer
+
+
+def _may_save_nodes(task: Task) -> bool:
+    """Not in a task that release 0.4 has begun: inside of new parts, the calls of nodes would miss their results."""
+    parts = task._parts
+    if parts not in _saves_nodes:
+        _saves_nodes[parts] = parts._scope().next_expected() is None or bool(parts.journal.named(_INVOKE))
+    return _saves_nodes[parts]
+
+
+async def _new_key() -> str:
+    return secrets.token_hex(4)
+
+
+async def _rewind(task: Task, saver: BaseCheckpointSaver[Any], config: RunnableConfig) -> RunnableConfig:
+    """The configuration that starts where the thread stood in the first run of the handler."""
+
+    async def find(id: str | None = None) -> str | None:
+        found = await saver.aget_tuple(merge_configs(config, {"configurable": {"checkpoint_id": id} if id else {}}))
+        return None if found is None else found.checkpoint["id"]
+
+    first = await _calls.record(task, Part("checkpoint"), find)
+    # A checkpointer in memory may have lost it. It then has what this run has done again so far.
+    if first is not None and (checkpoint := await find(first) or await find()):
+        return merge_configs(config, {"configurable": {"checkpoint_id": checkpoint}})
+    # LangGraph cannot go back to before the first checkpoint, so a new thread gets an empty one.
+    root = merge_configs(config, {"configurable": {"checkpoint_ns": ""}})
+    return merge_configs(config, await saver.aput(root, empty_checkpoint(), {"source": "input", "step": -2}, {}))
+
+
+# The SDK names asyncio tasks after the next two functions, and stored names depend on that.
+
+
+async def _answer(runner: Runner, interrupt: Interrupt) -> Any:
+    """What an interrupt resumes with. The first two forms are those of `HumanInTheLoopMiddleware`."""
+    match interrupt.value:
+        case {"action_requests": actions, "review_configs": reviews}:
+            pairs = zip(actions, reviews, strict=True)
+            asked = (_decide(runner, interrupt, action, review["allowed_decisions"]) for action, review in pairs)
+            decisions = await asyncio.gather(*asked)
+            return runner.note({"decisions": decisions}, all(one["type"] == "approve" for one in decisions))
+        case {"type": "tool_approval", "name": _, "args": _}:
+            schema = json.dumps(interrupt.response_schema)
+            allowed = [kind for kind in ("approve", "edit", "reject", "respond") if f"{kind.title()}Decision" in schema]
+            decision = await _decide(runner, interrupt, interrupt.value, allowed)
+            return runner.note(decision, decision["type"] == "approve")
+    answer = await runner.ask("The agent waits for an answer.", interrupt.value)
+    return runner.note(answer, answer is True)
+
+
+async def _decide(runner: Runner, interrupt: Interrupt, action: dict[str, Any], allowed: list[str]) -> dict[str, Any]:
+    verdict = await runner.review(interrupt, action, allowed)
+    if verdict.refusal:
+        return {"type": "reject" if "reject" in allowed else "respond", "message": verdict.refusal}
+    if verdict.edit is not None:
+        return {"type": "edit", "edited_action": {"name": action["name"], "args": verdict.edit}}
+    return {"type": "approve"}
