@@ -47,6 +47,11 @@ BREAKS = (
     Break("Set a higher `limits.steps`"),
     Break("Split it into several steps"),
     Break("Delete unused ones, or start them inline"),
+    Break("Release locks before a wait"),
+    Break("Store the value elsewhere, and keep its key there"),
+    Break("Call `run_graph`, and use `interrupt`"),
+    Break("Build your dataclass from it"),
+    Break("Remove your `report_usage` for them"),
 )
 
 
