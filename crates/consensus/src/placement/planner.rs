@@ -24,6 +24,8 @@ use crate::{
 };
 
 const INTERVAL: Duration = Duration::from_millis(200);
+/// Pause before each move. Moves of small shards in close succession would delay the sessions of all shards.
+const MOVE_PAUSE: Duration = Duration::from_millis(400);
 /// How long a shard is left alone after its move has failed.
 const FAILURE_PAUSE: Duration = Duration::from_secs(1);
 /// How long the planner waits for one change of shard 0.
@@ -143,8 +145,14 @@ impl Planner {
         let to = voters.iter().map(|node| (*node, Member { layout: None, ..member(node) })).collect();
         let change = Rearrangement::Move { from: census.shards[&shard].voters.clone(), to };
         let (service, links) = (Arc::clone(&self.service), self.links.clone());
+        let catalog = groups[&CATALOG].clone();
         self.running.insert(shard, voters.clone());
         self.moves.spawn(async move {
+            sleep(MOVE_PAUSE).await;
+            // Another planner would not know of this move.
+            if !catalog.leads() {
+                return shard;
+            }
             match members::rearrange(&group, &change).await {
                 Ok(()) | Err(ChangeError::Outdated) => {}
                 Err(error) => {
