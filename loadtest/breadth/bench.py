@@ -71,12 +71,13 @@ def run(options: argparse.Namespace, group: Group, pairs: list[tuple[Job, str]],
         clients: dict[str, Interface] = {name: INTERFACES[name](deployment) for name in {name for _, name in pairs}}
         costs: list[list[Cost | Exception]] = [[] for _ in pairs]
         for stored, size in zip((0, small), sizes, strict=True):
-            group.fill(deployment, range(stored, size))
+            if group.fill:
+                group.fill(deployment, range(stored, size))
             for (job, name), measured in zip(pairs, costs, strict=True):
                 try:
                     work = partial(job.work, clients[name], job.make(deployment, size))
-                    if size == small:
-                        work()  # Connections and caches are cold.
+                    if size == small or (group.fill and "among" in job.name):
+                        work()  # Connections and caches are cold, and a first search indexes what has been stored.
                     measured.append(measure(deployment, work, seconds))
                 except Exception as error:
                     measured.append(error)

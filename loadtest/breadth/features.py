@@ -30,7 +30,7 @@ class Group(NamedTuple):
     size: int
     """The smaller one."""
     jobs: Sequence[Job]
-    fill: Callable[[Deployment, range], object] = lambda deployment, numbers: None
+    fill: Callable[[Deployment, range], object] | None = None
     """Stores the things with these numbers."""
     has_workers: bool = False
 
