@@ -81,6 +81,7 @@ class QueueList(TypedDict):
     """The queues of a tenant."""
 
     queues: list[Queue]
+    nodes_missing: NotRequired[list[int]]
     missing_regions: NotRequired[list[str]]
 
 
@@ -119,6 +120,7 @@ class WorkerList(TypedDict):
     """The connected workers of a tenant."""
 
     workers: list[Worker]
+    nodes_missing: NotRequired[list[int]]
     missing_regions: NotRequired[list[str]]
 
 
@@ -299,6 +301,7 @@ class Queue(TypedDict):
     limit: int | None
     per_ms: int | None
     stranded: list[str]
+    next_cursor: NotRequired[str]
 
 
 class Step(TypedDict):

@@ -292,6 +292,8 @@ export type BudgetList = {
 export type QueueList = {
   /** Every queue with workers, tasks or a limit, sorted by name. A router adds up all regions. */
   queues: Queue[];
+  /** Nodes that did not respond, so that their workers and tasks are missing. */
+  nodes_missing?: number[];
   /** At a router: the regions that take no requests, and are left out. */
   missing_regions?: string[];
 };
@@ -300,6 +302,8 @@ export type QueueList = {
 export type WorkerList = {
   /** The workers of all nodes that responded. */
   workers: Worker[];
+  /** Nodes that did not respond, so that their workers are missing. */
+  nodes_missing?: number[];
   /** At a router: the regions that take no requests, and are left out. */
   missing_regions?: string[];
 };
@@ -535,8 +539,10 @@ export type Queue = {
   limit: number | null;
   /** No more than `limit` tasks are handed out within any period of this many milliseconds; null for any rate. */
   per_ms: number | null;
-  /** If no worker serves the queue: ids of the sessions whose tasks wait in it, at most 100 per node. */
+  /** If no worker serves the queue: a page of the sorted ids of the sessions whose tasks wait in it. */
   stranded: string[];
+  /** Present if more stranded sessions may follow: the `cursor` of their page. */
+  next_cursor?: string;
 };
 
 /** A connected worker. */
