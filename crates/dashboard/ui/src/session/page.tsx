@@ -1,7 +1,7 @@
 // The page of a session. What a reader came for is first: why it has failed, or what it needs from a person.
 
 import type { JSX } from 'preact';
-import { get, getLinked, getWorkflows, may, path, post } from '../api';
+import { getLinked, getWorkflows, may, path, post } from '../api';
 import type * as Api from '../api.generated';
 import { Decisions, RaiseForm } from '../components/decisions';
 import { Act, Ask, Field, parseField } from '../components/forms';
