@@ -74,9 +74,13 @@ class Reader {
 
   /** Where the string that begins at `start` ends, or a position from `until` on. */
   #quoteAfter(start: number, until: number): number {
-    let at = start + 1;
-    while (at < until && this.#text[at] !== '"') at += this.#text[at] === "\\" ? 2 : 1;
-    return at;
+    for (let at = start; ; ) {
+      at = this.#text.indexOf('"', at + 1);
+      if (at < 0 || at >= until) return until;
+      let backslashes = 0;
+      while (this.#text[at - backslashes - 1] === "\\") backslashes++;
+      if (backslashes % 2 === 0) return at;
+    }
   }
 
   /** Skips whitespace, and returns the next character. */
