@@ -43,6 +43,7 @@ pub mod sessions;
 mod shards;
 mod show;
 mod skipping;
+mod slot_keys;
 pub mod starts;
 mod steering;
 pub mod streams;

@@ -7,7 +7,6 @@
 mod cron;
 mod elsewhere;
 mod firing;
-mod keys;
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -23,19 +22,17 @@ use machine::{
 };
 
 use self::cron::Cron;
-pub(crate) use self::keys::is_slot;
 use crate::{
     approvals::approvers,
     errors,
     shards::Shards,
+    slot_keys::{self, LABELS},
     starts::{Begin, Start, Starts, check_budget},
     workflows::{Release, WorkflowRef},
 };
 
 /// Maximum number of schedules per page. The input of each has up to 16 KiB.
 const SCHEDULES_MAX: usize = 100;
-/// Labels of a session that a schedule has started: the name of the schedule, and the slot.
-const LABELS: [&str; 2] = ["schedule", "slot"];
 /// Number of coming slots that a schedule shows.
 const NEXT_SLOTS: usize = 5;
 /// A slot that is this much too late was missed, in microseconds.
@@ -149,7 +146,7 @@ impl Schedules {
             .labels
             .extend(LABELS.map(str::to_owned).into_iter().zip([name, "manual"].map(str::to_owned)));
         schedule.starter = starter.as_deref().map(str::to_owned);
-        let key = key.map(|key| keys::key(&[name, "manual", key]));
+        let key = key.map(|key| slot_keys::key(&[name, "manual", key]));
         Box::pin(self.start_anywhere(tenant, schedule, key)).await
     }
 
@@ -228,7 +225,7 @@ impl Schedules {
             return self.shards.propose(group, command(SlotAction::Record(None))).await.map(|_| false);
         }
         if has_lock {
-            let key = keys::key(&[name, &slot.to_string()]);
+            let key = slot_keys::key(&[name, &slot.to_string()]);
             let schedule =
                 Schedule { labels: [schedule.labels.clone(), labels].concat(), ..schedule.clone() };
             let session = Box::pin(self.start_anywhere(tenant, schedule, Some(key))).await?;

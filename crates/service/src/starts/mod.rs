@@ -45,9 +45,9 @@ use crate::{
     large_values::{LargeValues, check_size},
     names::{KeyHome, Names},
     quotas::Quotas,
-    schedules::is_slot,
     session_store::SessionStore,
     shards::Shards,
+    slot_keys::is_slot,
     waits::WaitLimit,
     workflows::{Release, WorkflowRef, Workflows},
 };

@@ -13,7 +13,7 @@ use ids::SessionId;
 use machine::{Command, Definition, ImportStage, Key, NodeKind, Read as _, SessionStatus, StartSession};
 use prometheus_client::metrics::counter::Counter;
 
-use crate::{names::key_row, schedules::is_slot};
+use crate::{names::key_row, slot_keys::is_slot};
 
 type Admission = Result<Option<Admitted>, ProposeError>;
 

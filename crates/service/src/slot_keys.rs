@@ -2,12 +2,12 @@
 
 use machine::hash;
 
-use super::LABELS;
-
+/// Labels of a session that a schedule has started: the name of the schedule, and the slot.
+pub(crate) const LABELS: [&str; 2] = ["schedule", "slot"];
 const PREFIX: &str = "schedule/";
 
 /// The key of a slot if the parts are the name of its schedule and its time.
-pub(super) fn key(parts: &[&str]) -> String {
+pub(crate) fn key(parts: &[&str]) -> String {
     format!("{PREFIX}{:032x}", hash(parts))
 }
 
