@@ -103,6 +103,12 @@ export class Journal {
     return { stored, entry };
   }
 
+  /** Notes that a result belongs to a call which was numbered before it arrived, so that `find` gives it to no other. */
+  reserve(entry: Entry): void {
+    const namesakes = this.#legacy.get(entry.result.name);
+    if (namesakes?.[0] === entry) namesakes.shift();
+  }
+
   /** What has to be saved ahead of any other result, once. */
   takeFormat(): SavedResult[] {
     if (this.#format !== "needed") return [];

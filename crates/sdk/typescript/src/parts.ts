@@ -167,6 +167,7 @@ export class Parts {
       if (wait?.kind) {
         const { kind, answer } = wait;
         this.#waits.pending.delete(wait);
+        this.#journal.reserve(entry);
         this.#journal.claim(entry, kind, () => answer(() => replay(result, kind, () => this.#value(result))));
       } else if (this.#journal.missed.has(result.name)) {
         // Another worker has saved a result for a call that this run has left without one.

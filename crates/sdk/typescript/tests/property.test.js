@@ -125,6 +125,11 @@ test("generated handlers give the result of an uninterrupted run", async (t) => 
   await Promise.all(Array.from({ length: 20 }, lane));
 });
 
+test("a parked handler gives the result of its second signal a to no part named a#2", async () => {
+  const handler = async (task) => [await task.signal("a"), await task.signal("a"), await task.run("a#2", () => "part")];
+  assert.deepEqual((await simulate(handler, { choose: () => 0 })).output, ["a", "a", "part"]);
+});
+
 test("a branch that goes on from an error after its part has failed keeps its place in the next attempt", async () => {
   const program = generate(random(153763815));
   const [{ all }] = program.at(-1).inner;
