@@ -1,15 +1,20 @@
 //! Background processes that never outlive a test.
 
 use std::{
-    io,
+    fs, io,
     os::unix::process::CommandExt as _,
+    path::PathBuf,
     process::{Child, Command, ExitStatus, Stdio},
+    thread,
+    time::{Duration, Instant},
 };
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, kill_process, test_kill_process_group};
 
 /// Kills its process group once its input closes. An orphaned group with a paused member gets SIGHUP (`exit(3)`).
 const WATCHDOG: &str = "trap '' HUP; exec >&-; read _; kill -s KILL 0";
+/// How long a drop waits for killed processes. One that is syncing a file ends only after that.
+const END_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A running program, such as Redis or a worker. It is killed on drop, and when this process is killed.
 // `PR_SET_PDEATHSIG` would kill it as soon as the thread that started it ends.
@@ -69,5 +74,49 @@ impl Drop for Daemon {
         let _ = self.child.wait();
         // Waiting closes the watchdog's input.
         let _ = self.watchdog.wait();
+        // The program's children hold their ports until they have ended, and the next test may be given the same.
+        let (group, until) = (Pid::from_child(&self.watchdog), Instant::now() + END_TIMEOUT);
+        while has_threads(group) && Instant::now() < until {
+            thread::sleep(Duration::from_millis(5));
+        }
+    }
+}
+
+/// Whether a thread of a process group has yet to end. Zombies stay in their group until `init` gets to them.
+fn has_threads(group: Pid) -> bool {
+    let entries =
+        |path: PathBuf| fs::read_dir(path).into_iter().flatten().flatten().map(|entry| entry.path());
+    let id = group.as_raw_nonzero().to_string();
+    let is_alive_in_group = |stat: String| {
+        // After the name come the state, the parent and the group: `proc_pid_stat(5)`.
+        let mut fields = stat.rsplit(") ").next().unwrap_or_default().split(' ');
+        fields.next() != Some("Z") && fields.nth(1) == Some(&id)
+    };
+    test_kill_process_group(group).is_ok()
+        && entries("/proc".into())
+            .flat_map(|process| entries(process.join("task")))
+            .any(|thread| fs::read_to_string(thread.join("stat")).is_ok_and(is_alive_in_group))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+
+    use super::*;
+
+    #[test]
+    fn a_drop_frees_the_ports_of_the_programs_children() {
+        for _ in 0..20 {
+            let address = crate::free_address().unwrap();
+            let listener = std::os::fd::OwnedFd::from(TcpListener::bind(address).unwrap());
+            let (reader, writer) = io::pipe().unwrap();
+            let mut shell = Command::new("sh");
+            shell.args(["-c", "for _ in $(seq 20); do sleep 60 & done; echo >&2; wait"]);
+            let daemon = Daemon::spawn(shell.stdout(listener).stderr(writer)).unwrap();
+            drop(shell);
+            io::Read::read_exact(&mut &reader, &mut [0]).unwrap();
+            drop(daemon);
+            TcpListener::bind(address).unwrap();
+        }
     }
 }

@@ -48,7 +48,8 @@ impl World {
 
     fn run(&self, args: &[&str]) {
         let output = self.command(args).env("ORCHESTRA_URL", self.url(2, 9000)).output().unwrap();
-        assert!(output.status.success(), "{args:?}: {}", String::from_utf8_lossy(&output.stderr));
+        let logs = || self.running.keys().map(|machine| self.log(*machine)).collect::<String>();
+        assert!(output.status.success(), "{args:?}: {}\n{}", String::from_utf8_lossy(&output.stderr), logs());
     }
 
     fn up(&mut self, machine: u8) {
