@@ -36,7 +36,7 @@ pub struct StreamItem {
     /// To resume after. A server-sent event has it beside its data.
     #[serde(skip)]
     pub id: String,
-    /// `delta`, `reset`, `committed` or `ended`.
+    /// `delta`, `reset`, `committed`, `tool_called`, `tool_result`, `approval_requested`, `approval_decided` or `ended`.
     pub r#type: Cow<'static, str>,
     /// The path of the step. A `reset` without one discards everything, and the stream begins again.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -56,7 +56,7 @@ pub struct StreamItem {
     /// For `reset`: `restarted`, `failed`, `canceled`, `revised` or `takeover`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<Cow<'static, str>>,
-    /// For `committed`: the number of the event.
+    /// For `committed`, tools and approvals: the number of the event.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub seq: Option<u64>,
     /// For `committed`: the agent's turn, if it has called tools and goes on.
@@ -65,6 +65,42 @@ pub struct StreamItem {
     /// For `ended`: the status of the session.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub status: Option<Cow<'static, str>>,
+    /// The agent that writes, or calls the tool.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub agent: Option<String>,
+    /// Identifies a call of a model within the session.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub call: Option<String>,
+    /// The name of the tool.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tool: Option<String>,
+    /// Pairs a `tool_result` with the latest `tool_called` that has it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tool_call: Option<String>,
+    /// For `tool_called`: JSON, shortened above 16 KiB.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub arguments: Option<String>,
+    /// For `tool_result`: a text or JSON, shortened above 16 KiB.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub result: Option<String>,
+    /// For `tool_result`: whether that is an error.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub failed: Option<bool>,
+    /// For `approval_requested`: what a task asks.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub prompt: Option<String>,
+    /// For `approval_requested`: what is to be approved, as JSON. Absent above 64 KiB.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub value: Option<String>,
+    /// For `approval_requested`: to send with the decision, like `step`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub digest: Option<String>,
+    /// For `approval_requested`: when it times out.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub until: Option<String>,
+    /// For `approval_decided`: `approve`, `edit` or `reject`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub decision: Option<String>,
 }
 
 impl StreamItem {
@@ -81,10 +117,12 @@ pub struct StreamedItem {
     /// To resume after with `Last-Event-ID`; opaque.
     pub id: String,
     /// `delta` appends text to a step, `reset` discards what it has got since its last `committed`, `committed` makes
-    /// that final, and `ended` ends the stream.
+    /// that final, and `ended` ends the stream. `tool_called`, `tool_result`, `approval_requested` and
+    /// `approval_decided` report these facts.
     pub event: String,
     /// An object with `type`, and as far as they apply `step`, `dispatch`, `kind`, `offset`, `text`, `reason`, `seq`,
-    /// `turn` and `status`.
+    /// `turn`, `status`, `agent`, `call`, `tool`, `tool_call`, `arguments`, `result`, `failed`, `prompt`, `value`,
+    /// `digest`, `until` and `decision`.
     #[schemars(extend("contentMediaType" = "application/json"))]
     pub data: String,
 }

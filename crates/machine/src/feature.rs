@@ -35,6 +35,8 @@ pub enum Feature {
     RaisedRetries,
     /// `CountStopped`, for calls of models whose outcome no step records.
     StoppedCalls,
+    /// A part of a task has [items](crate::PartItem), and streams report calls, tools and approvals.
+    PartItems,
     /// A workflow has a duration such as `1.5m`. Nodes read parts of a stored source again.
     FractionalDurations,
     /// The [`ledger`](crate::ledger), the charges of calls, the accounts of sessions, and loops that repair.
@@ -58,6 +60,7 @@ impl Feature {
             | Self::DeadLetters
             | Self::RaisedRetries
             | Self::StoppedCalls
+            | Self::PartItems
             | Self::FractionalDurations
             | Self::Ledger
             | Self::World

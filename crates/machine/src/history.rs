@@ -31,6 +31,7 @@ impl EventData {
             self,
             Self::SessionStarted { keys: Some(_), .. } | Self::SessionImported { inherits: true, .. }
         ) || self.report().is_some_and(|report| report.calls.iter().any(|call| call.charge.is_some()))
+            || matches!(self, Self::ResultSaved { saved, .. } if !saved.items().is_empty())
     }
 }
 

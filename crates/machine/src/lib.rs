@@ -113,7 +113,7 @@ pub use names::{
 };
 pub use outcome::{Effect, Outcome, Output, Refusal, Work};
 pub use ownership::{MoveCause, OwnershipRow, Succession, Tenure, tenures};
-pub use part::Part;
+pub use part::{Part, PartItem};
 pub use queue::{QueueLimit, queue_limits};
 pub use region_use::RegionUse;
 pub use report::{CachedAnswer, Call, Charge, Pricing, Report, TokenDetails, Usage, excerpt};

@@ -1,6 +1,6 @@
 //! What a task saves about a part, beside its result. Since feature level 4.
 
-use alloc::string::String;
+use alloc::{string::String, vec::Vec};
 
 use crate::{Report, SavedResult, Usage, Value};
 
@@ -17,6 +17,44 @@ pub struct Part {
     pub failure_data: Option<Value>,
     /// Its call of a model, without a transcript.
     pub report: Option<Report>,
+    /// What has happened in it, in order. Since feature level 5.
+    pub items: Vec<PartItem>,
+}
+
+/// An answer of a model, a call of a tool or its result, without the wrapping of a framework.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct PartItem {
+    /// One of the constants of this type.
+    pub kind: String,
+    /// The name of the agent.
+    pub agent: String,
+    /// Identifies a call of a model; 0 for none.
+    pub call: u64,
+    /// The name of the tool.
+    pub tool: String,
+    /// Pairs the call of a tool with its result.
+    pub tool_call: String,
+    /// The answer, the arguments or the result.
+    pub text: String,
+    /// Whether the result is an error.
+    pub failed: bool,
+    /// Whether the session's stream leaves it out.
+    pub hidden: bool,
+}
+
+impl PartItem {
+    /// The kind of a model's answer.
+    pub const ANSWER: &'static str = "answer";
+    /// The kind of a model's request to run a tool.
+    pub const TOOL_CALLED: &'static str = "tool_called";
+    /// The kind of the result of a tool.
+    pub const TOOL_RESULT: &'static str = "tool_result";
+
+    /// Size of its texts, in bytes.
+    #[must_use]
+    pub fn content_len(&self) -> usize {
+        self.kind.len() + self.agent.len() + self.tool.len() + self.tool_call.len() + self.text.len()
+    }
 }
 
 impl Part {
@@ -31,7 +69,8 @@ impl Part {
     #[must_use]
     pub fn content_len(&self) -> usize {
         let names = self.report.as_ref().map_or(0, |report| 2 * (report.provider.len() + report.model.len()));
-        self.input.iter().chain(&self.failure_data).map(Value::len).sum::<usize>() + self.kind.len() + names
+        let values: usize = self.input.iter().chain(&self.failure_data).map(Value::len).sum();
+        values + self.kind.len() + names + self.items.iter().map(PartItem::content_len).sum::<usize>()
     }
 }
 
@@ -40,6 +79,12 @@ impl SavedResult {
     #[must_use]
     pub fn report(&self) -> Option<&Report> {
         self.part.as_ref()?.report.as_ref()
+    }
+
+    /// What has happened in the part.
+    #[must_use]
+    pub fn items(&self) -> &[PartItem] {
+        self.part.as_ref().map(|part| part.items.as_slice()).unwrap_or_default()
     }
 }
 

@@ -1,7 +1,7 @@
 //! The waits of tasks, and the details of their parts.
 
 use ids::{Seq, Timestamp};
-use machine::{NewWait, OpenWait, Opening, Part, WaitKind};
+use machine::{NewWait, OpenWait, Opening, Part, PartItem, WaitKind};
 
 use super::{
     common::{report, session, to_report, to_session},
@@ -19,12 +19,24 @@ pub(super) fn encode_part(part: &Part) -> Box<storage::Part> {
         duration_ms: part.duration_ms,
         failure_data: part.failure_data.clone(),
         report: part.report.as_ref().map(report),
+        items: part.items.iter().cloned().map(encode_item).collect(),
     })
 }
 
+fn encode_item(item: PartItem) -> storage::PartItem {
+    let PartItem { kind, agent, call, tool, tool_call, text, failed, hidden } = item;
+    storage::PartItem { kind, agent, call, tool, tool_call, text, failed, hidden }
+}
+
+fn decode_item(item: storage::PartItem) -> PartItem {
+    let storage::PartItem { kind, agent, call, tool, tool_call, text, failed, hidden } = item;
+    PartItem { kind, agent, call, tool, tool_call, text, failed, hidden }
+}
+
 pub(super) fn decode_part(part: storage::Part) -> Result<Box<Part>, Error> {
-    let storage::Part { kind, input, duration_ms, failure_data, report } = part;
-    Ok(Box::new(Part { kind, input, duration_ms, failure_data, report: to_report(report)?.map(|of| *of) }))
+    let storage::Part { kind, input, duration_ms, failure_data, report, items } = part;
+    let (report, items) = (to_report(report)?.map(|of| *of), items.into_iter().map(decode_item).collect());
+    Ok(Box::new(Part { kind, input, duration_ms, failure_data, report, items }))
 }
 
 fn encode_kind(kind: &WaitKind) -> storage::WaitKind {

@@ -62,7 +62,7 @@ impl HeldLines {
 /// Prints the stream of a session to standard error, above the progress line if there is one.
 pub(super) async fn show_tokens(client: &Client, id: &str, bar: Option<&ProgressBar>, held: &HeldLines) {
     let bar = bar.filter(|bar| !bar.is_hidden());
-    let (mut lines, mut unprinted) = (Lines { skips_revisions: true, ..Lines::default() }, String::new());
+    let (mut lines, mut unprinted) = (Lines { is_beside_progress: true, ..Lines::default() }, String::new());
     let followed = client.stream(id, None, |item, _| {
         let text = lines.render(item);
         let Some(bar) = bar else {
@@ -111,8 +111,8 @@ pub(super) async fn show_tokens(client: &Client, id: &str, bar: Option<&Progress
 struct Lines {
     /// The label of the unfinished line.
     open: Option<String>,
-    /// Whether an answer is left as the model wrote it, although it is committed in another form.
-    skips_revisions: bool,
+    /// Whether lines of progress come beside it. It then has only text, and that as the model wrote it.
+    is_beside_progress: bool,
     /// The steps whose committed form is being skipped.
     skipped: BTreeSet<String>,
 }
@@ -129,14 +129,17 @@ impl Lines {
         let reason = item.reason.as_deref().unwrap_or_default();
         match &*item.r#type {
             "delta" if !self.skipped.contains(&step) => {
+                // The path of a handler's call does not tell its agent.
+                let agent = item.agent.as_deref().filter(|agent| step.rsplit('/').next() != Some(*agent));
+                let agent = agent.map(|agent| format!(" ({})", escape::one_line(agent))).unwrap_or_default();
                 let label = match item.kind.as_deref() {
-                    Some("text" | "output") => format!("{step} | "),
+                    Some("text" | "output") => format!("{step}{agent} | "),
                     Some("reasoning") => format!("{step} (reasoning) | "),
                     _ => return String::new(),
                 };
                 self.text(&label, item.text.as_deref().unwrap_or_default())
             }
-            "reset" if reason == "revised" && self.skips_revisions => {
+            "reset" if reason == "revised" && self.is_beside_progress => {
                 self.skipped.insert(step);
                 String::new()
             }
@@ -147,6 +150,16 @@ impl Lines {
                     self.end(),
                     escape::one_line(reason)
                 )
+            }
+            "tool_called" | "tool_result" | "approval_requested" if !self.is_beside_progress => {
+                let tool = escape::one_line(item.tool.as_deref().unwrap_or_default());
+                let fact = match (&*item.r#type, item.failed) {
+                    ("tool_called", _) => format!("calls {tool}"),
+                    ("tool_result", Some(true)) => format!("{tool} has failed"),
+                    ("tool_result", _) => format!("{tool} has returned"),
+                    _ => "waits for approval".to_owned(),
+                };
+                format!("{}{step}: {fact}\n", self.end())
             }
             "committed" | "ended" => {
                 self.skipped.remove(&step);

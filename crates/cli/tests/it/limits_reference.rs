@@ -242,6 +242,10 @@ fn workers() -> Vec<Row> {
             size(limits::PART_DETAIL_BYTES_MAX),
         ),
         row(
+            "answers and tool calls of one part in the stream. Longer ones are shortened",
+            size(limits::PART_ITEMS_BYTES_MAX),
+        ),
+        row(
             "input and saved parts of a task together, for a gRPC client that takes no pieces",
             size(proto::pieces::WHOLE_BYTES_MAX),
         ),

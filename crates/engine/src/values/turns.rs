@@ -194,7 +194,11 @@ impl<R: Read> Values<'_, R> {
     }
 
     /// The result of a tool call, as the model sees it.
-    fn result(&self, scope: ScopeId) -> Result<ToolResult, Error> {
+    ///
+    /// # Errors
+    ///
+    /// Part of it is missing.
+    pub fn result(&self, scope: ScopeId) -> Result<ToolResult, Error> {
         let failed = self.view.scope(self.session, scope).is_some_and(|row| row.failed.is_some());
         let mut output: Vec<u8> = Vec::new();
         let mut sink = |chunk: Vec<u8>| {
@@ -292,7 +296,8 @@ impl<R: Read> Values<'_, R> {
     }
 
     /// The name of the tool whose block a call runs.
-    pub(crate) fn tool(&self, agent: StepId, block: u16) -> &str {
+    #[must_use]
+    pub fn tool(&self, agent: StepId, block: u16) -> &str {
         match self.definition.nodes.get(usize::from(agent.node)).map(|node| &node.kind) {
             Some(NodeKind::Agent { tools, .. }) => {
                 tools.iter().find(|(_, other)| *other == block).map_or("?", |(name, _)| name)

@@ -107,7 +107,7 @@ impl<'a, R: Read> Values<'a, R> {
     }
 
     /// A scope and those around it.
-    pub(super) fn scopes(&self, scope: ScopeId) -> impl Iterator<Item = (ScopeId, ScopeRow)> {
+    pub fn scopes(&self, scope: ScopeId) -> impl Iterator<Item = (ScopeId, ScopeRow)> {
         let mut next = Some(scope);
         std::iter::from_fn(move || {
             let scope = next.take()?;

@@ -171,6 +171,18 @@ pub(super) fn to_stream_item(item: ::api::stream::StreamItem) -> api::StreamItem
         seq,
         turn,
         status,
+        agent,
+        call,
+        tool,
+        tool_call,
+        arguments,
+        result,
+        failed,
+        prompt,
+        value,
+        digest,
+        until,
+        decision,
     } = item;
     let [kind, reason, status] = [kind, reason, status].map(|word| word.map(String::from));
     api::StreamItem {
@@ -185,5 +197,17 @@ pub(super) fn to_stream_item(item: ::api::stream::StreamItem) -> api::StreamItem
         seq,
         turn,
         status,
+        agent,
+        call,
+        tool,
+        tool_call,
+        arguments,
+        result,
+        failed,
+        prompt,
+        value,
+        digest,
+        until,
+        decision,
     }
 }

@@ -232,7 +232,7 @@ impl Sender {
             }
             Some(from_worker::Message::Output(output)) => {
                 let id = output.task.parse().ok()?;
-                connection.output(id, &output.text);
+                connection.output(id, &output.text, output.answers);
             }
             Some(from_worker::Message::Save(save)) => {
                 let id = save.task.parse().ok()?;

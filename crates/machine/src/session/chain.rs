@@ -336,6 +336,14 @@ impl Hash {
         self.number(part.duration_ms);
         self.option(part.failure_data.as_ref(), |hash, data| hash.bytes(data));
         self.option(part.report.as_ref(), |hash, report| hash.report(report));
+        // Parts from before feature level 5 end here.
+        for item in &part.items {
+            for text in [&item.kind, &item.agent, &item.tool, &item.tool_call, &item.text] {
+                self.text(text);
+            }
+            self.number(item.call);
+            self.raw(&[u8::from(item.failed), u8::from(item.hidden)]);
+        }
     }
 
     fn wait(&mut self, wait: &NewWait) {

@@ -8,7 +8,8 @@ use alloc::string::String;
 use ids::{Dispatch, Seq, StepId};
 
 use crate::{
-    EventData, OpenWait, Read, Refusal, SavedResult, StepDetail, StepRow, Tables, TaskWait, Value,
+    EventData, Feature, OpenWait, PartItem, Read, Refusal, SavedResult, StepDetail, StepRow, Tables,
+    TaskWait, Value,
     apply::{check_len, check_value},
     limits, part,
     session::update::Update,
@@ -58,7 +59,11 @@ pub(crate) fn check_results(
         for value in part.input.iter().chain(&part.failure_data) {
             check_len("details of a part", value.len(), limits::PART_DETAIL_BYTES_MAX)?;
         }
-        if part.report.as_ref().is_some_and(|report| report.transcript.is_some()) {
+        let items = part.items.iter().map(PartItem::content_len).sum();
+        check_len("items of a part", items, limits::PART_ITEMS_BYTES_MAX)?;
+        if part.report.as_ref().is_some_and(|report| report.transcript.is_some())
+            || (!part.items.is_empty() && !tables.shard().has(Feature::PartItems))
+        {
             return Err(Refusal::WrongResolution);
         }
     }

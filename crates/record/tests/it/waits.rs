@@ -57,6 +57,7 @@ fn events() -> Vec<(&'static str, EventData)> {
         duration_ms: 9,
         failure_data: Some("1".into()),
         report,
+        items: Vec::new(),
     };
     let saved = SavedResult { name: "p".into(), result: Ok("2".into()), part: Some(part.into()) };
     let (decision, reason, by, question) = ("approve".into(), String::new(), "t".into(), Some(Seq(3)));

@@ -69,7 +69,8 @@ impl Parts {
     /// Takes the output that waits, if there is any.
     pub(super) fn take_output(&self) -> Option<from_worker::Message> {
         let Unsent { text, .. } = std::mem::take(&mut *self.output.lock());
-        (!text.is_empty()).then(|| from_worker::Message::Output(TaskOutput { task: self.task.clone(), text }))
+        let output = TaskOutput { task: self.task.clone(), text, answers: Vec::new() };
+        (!output.text.is_empty()).then_some(from_worker::Message::Output(output))
     }
 }
 

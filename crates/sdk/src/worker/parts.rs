@@ -133,6 +133,7 @@ impl Task {
                 input_json: detail(input),
                 duration_ms: u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX),
                 usage,
+                items: Vec::new(),
             });
             // The handler gets the same as in later runs.
             let (saved, failure_json, result) = match ended.map(|output| values::encode(name, &output)) {

@@ -137,7 +137,7 @@ fn inbox_page(shards: &[Shard<'_>], tenant: &str, limit: usize, after: Option<In
         // The questions of a task share its entry, and so its page.
         let mut asked = Vec::new();
         for question in step_row.iter().flat_map(StepRow::questions) {
-            let shown = questions::read_question(view, (session, &definition), question, &mut room)?;
+            let shown = questions::read_question(view, (session, &definition), question.opened, &mut room)?;
             asked.push((questions::path(&path, &question.name), question.until, shown));
         }
         if asked.is_empty() {

@@ -6,7 +6,7 @@ use api::{
 };
 use engine::values::Values;
 use ids::{Digest, Seq, SessionId, StepId};
-use machine::{Definition, EventData, Key, OpenWait, OutputRef, Read, Refusal, StepRow, StepStatus};
+use machine::{Definition, EventData, Key, OutputRef, Read, Refusal, StepRow, StepStatus};
 use sha2::{Digest as _, Sha256};
 use tokio::task::block_in_place;
 
@@ -14,24 +14,23 @@ use super::shown::read_output;
 use crate::show::waits_for;
 
 /// The path under which a question is listed and decided.
-pub(super) fn path(task: &str, name: &str) -> String {
+pub(crate) fn path(task: &str, name: &str) -> String {
     format!("{task}/{name}")
 }
 
 /// The name and the prompt of the question that an event has opened.
-pub(super) fn opened_by(view: &impl Read, id: SessionId, seq: Seq) -> Option<(String, String)> {
+pub(crate) fn opened_by(view: &impl Read, id: SessionId, seq: Seq) -> Option<(String, String)> {
     let EventData::WaitOpened(wait) = view.event(id, seq)?.data else { return None };
     Some((wait.name, wait.title))
 }
 
-/// Reads a question. Its value is included if it fits into `room`, which it then reduces.
-pub(super) fn read_question(
+/// Reads the question that an event has opened. Its value is included if it fits into `room`, which it then reduces.
+pub(crate) fn read_question(
     view: &impl Read,
     (id, definition): (SessionId, &Definition),
-    question: &OpenWait,
+    seq: Seq,
     room: &mut usize,
 ) -> Result<Shown> {
-    let seq = question.opened;
     let url = || format!("/v1/sessions/{id}/events/{seq}/value");
     let shown = read_output(view, (id, definition), OutputRef::Event(seq), url, room)?;
     // A task may ask twice about the same value, and a decision must not pass for the second question.
@@ -54,7 +53,7 @@ pub(crate) fn describe(
         all.push(PendingStep {
             signal: None,
             approval: true,
-            shown: Some(block_in_place(|| read_question(view, session, question, room))?),
+            shown: Some(block_in_place(|| read_question(view, session, question.opened, room))?),
             path: path(&all[0].path, &question.name),
             status: Text(StepStatus::Waiting),
             waits_for: waits_for((None, true), question.until),
@@ -89,7 +88,7 @@ pub(super) fn find(
             }
             has_named = true;
             if digest.is_none()
-                || digest == Some(*read_question(view, (id, definition), question, &mut 0)?.digest)
+                || digest == Some(*read_question(view, (id, definition), question.opened, &mut 0)?.digest)
             {
                 found.push((step, question.opened));
             }

@@ -10,7 +10,7 @@ use api::{
 use bytes::Bytes;
 use engine::values::Values;
 use ids::{ScopeId, Seq, SessionId};
-use machine::{Definition, Event, EventData, NodeKind, Read, Report};
+use machine::{Definition, Event, EventData, NodeKind, PartItem, Read, Report};
 use providers::{Redactor, Turn};
 use serde_json::{Value, json};
 use workflow::{Format, Spec, SpecCache, Task};
@@ -25,6 +25,8 @@ use crate::{
 
 /// Maximum number of events that are looked at for a page.
 const PAGE_EVENTS_MAX: u64 = 10_000;
+/// Maximum number of events that are searched for the results of the tools that a task's model has called.
+const RESULT_EVENTS_MAX: u64 = 2_000;
 
 impl Reads {
     /// A page of the calls of a session's agents.
@@ -102,7 +104,7 @@ impl<R: Read> Reader<'_, R> {
         shorten(&mut transcript, self.text_bytes_max);
         let field = |name: &str| transcript[name].as_str().map(str::to_owned);
         let (correction, reasoning, mut answer) = (field("correction"), field("reasoning"), field("answer"));
-        let (mut tool_calls, mut error) = (Vec::new(), None);
+        let (mut tool_calls, mut error, mut has_transcript) = (Vec::new(), None, report.transcript.is_some());
         let mut step = event.step.map(|step| self.values.path(step)).unwrap_or_default();
         let attempt = match &event.data {
             EventData::StepCompleted { attempt, output, .. } => {
@@ -112,15 +114,22 @@ impl<R: Read> Reader<'_, R> {
                 attempt.0
             }
             EventData::ResultSaved { saved, .. } => {
+                let items = saved.items();
+                tool_calls = self.saved_tool_calls(event, items);
                 match &saved.result {
+                    Ok(_) if !items.is_empty() => answer = self.saved_answer(items),
                     Ok(output) => answer = Some(self.answer(output)?),
                     Err(failure) => error = Some(show::to_failure(failure)),
                 }
                 if let Some(input) = saved.part.as_ref().and_then(|part| part.input.as_ref()) {
                     let input = self.redactor.redact(&String::from_utf8_lossy(input));
                     self.bytes += input.len();
-                    transcript =
-                        json!({"prompt": "", "messages": serde_json::from_str::<Value>(&input).ok()});
+                    has_transcript = true;
+                    // No new message: the model has got only the results of its tools.
+                    if input != "[]" {
+                        let messages = serde_json::from_str::<Value>(&input).ok();
+                        transcript = json!({"prompt": "", "messages": messages});
+                    }
                     shorten(&mut transcript, self.text_bytes_max);
                 }
                 step = format!("{step}/{}", saved.name);
@@ -147,7 +156,7 @@ impl<R: Read> Reader<'_, R> {
             at: Text(event.at),
             step,
             attempt,
-            has_transcript: report.transcript.is_some(),
+            has_transcript,
             request: request.and_then(|request| serde_json::from_value(request).ok()),
             conversation,
             correction,
@@ -180,6 +189,44 @@ impl<R: Read> Reader<'_, R> {
                 failed: result.as_ref().is_some_and(|result| result.failed),
                 result: result.map(|result| self.shown(&result.text)),
             });
+        }
+        uses
+    }
+
+    /// The texts that the models in a part have written.
+    fn saved_answer(&mut self, items: &[PartItem]) -> Option<String> {
+        let answers = items.iter().filter(|item| item.kind == PartItem::ANSWER && !item.text.is_empty());
+        let text = answers.map(|item| item.text.as_str()).collect::<Vec<_>>().join("\n\n");
+        self.bytes += text.len();
+        (!text.is_empty()).then(|| self.shown(&text))
+    }
+
+    /// The tools that the models in a part have called. Their results are in that part, or in later ones.
+    fn saved_tool_calls(&mut self, event: &Event, items: &[PartItem]) -> Vec<ToolUse> {
+        let calls: Vec<&PartItem> =
+            items.iter().filter(|item| item.kind == PartItem::TOOL_CALLED && item.call > 0).collect();
+        let mut uses = Vec::from_iter(calls.iter().map(|call| ToolUse {
+            tool: call.tool.clone(),
+            arguments: self.shown(&call.text),
+            result: None,
+            failed: false,
+        }));
+        for seq in event.seq.0..event.seq.0 + RESULT_EVENTS_MAX {
+            if uses.iter().all(|used| used.result.is_some()) {
+                break;
+            }
+            let Some(later) = self.view.event(self.id, Seq(seq)) else { break };
+            self.bytes += size_of::<Event>() + later.data.content_len();
+            let results: &[PartItem] = match &later.data {
+                EventData::ResultSaved { saved, .. } if later.step == event.step => saved.items(),
+                _ => &[],
+            };
+            for result in results.iter().filter(|item| item.kind == PartItem::TOOL_RESULT) {
+                let mut open = calls.iter().zip(&mut uses).filter(|(_, used)| used.result.is_none());
+                if let Some((_, used)) = open.find(|(call, _)| call.tool_call == result.tool_call) {
+                    (used.result, used.failed) = (Some(self.shown(&result.text)), result.failed);
+                }
+            }
         }
         uses
     }

@@ -15,13 +15,38 @@ pub(super) struct Cursor {
     pub(super) next: Seq,
     /// The start of the hash of the event before it. After a takeover, another event may have that number.
     pub(super) hash: String,
-    /// The steps of which the client has text that is not committed.
-    pub(super) shown: BTreeMap<StepId, Shown>,
+    /// If the client has only the first entries of that event: how many. Otherwise 0.
+    pub(super) taken: usize,
+    /// Those of which the client has text that is not committed.
+    pub(super) shown: BTreeMap<Source, Shown>,
     /// Whether the client has the item `ended`.
     pub(super) is_ended: bool,
 }
 
-/// What a client has of one dispatch of a step.
+/// What writes a text: a step, or a call of a model that a task makes.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Source {
+    pub(super) step: StepId,
+    /// 0 for the step itself.
+    pub(super) call: u64,
+}
+
+impl From<StepId> for Source {
+    fn from(step: StepId) -> Self {
+        Self { step, call: 0 }
+    }
+}
+
+/// A place in the log: behind an event, or behind one of its entries.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Mark {
+    pub(super) seq: Seq,
+    pub(super) digest: Digest,
+    /// As in [`Cursor`].
+    pub(super) taken: usize,
+}
+
+/// What a client has of one dispatch of a source.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Shown {
     pub(super) dispatch: Dispatch,
@@ -36,9 +61,9 @@ pub(super) struct Shown {
 }
 
 impl Shown {
-    pub(super) fn position(&self, step: StepId) -> StreamPosition {
+    pub(super) fn position(&self, Source { step, call }: Source) -> StreamPosition {
         let Self { dispatch, run, text, side, .. } = *self;
-        StreamPosition { step: step.to_string(), dispatch: dispatch.0, run, text, side }
+        StreamPosition { step: step.to_string(), dispatch: dispatch.0, run, text, side, call }
     }
 
     pub(super) fn add_text(&mut self, text: &str) {
@@ -59,8 +84,14 @@ fn checksum(before: u64, text: &str) -> u64 {
 }
 
 impl Cursor {
-    /// Moves on to the event after this one.
-    pub(super) fn pass(&mut self, seq: Seq, digest: Digest) {
+    /// The first event of which the client lacks anything.
+    pub(super) fn unfinished(&self) -> Seq {
+        Seq(self.next.0.saturating_sub((self.taken > 0).into()))
+    }
+
+    /// Moves on to a mark.
+    pub(super) fn pass(&mut self, Mark { seq, digest, taken }: Mark) {
+        self.taken = taken;
         self.next = Seq(seq.0 + 1);
         self.hash = digest.to_string();
         self.hash.truncate(HASH_DIGITS);
@@ -71,20 +102,23 @@ impl Cursor {
         let (id, is_ended) = id.strip_suffix("_end").map_or((id, false), |id| (id, true));
         let mut parts = id.split('_');
         let (next, hash) = parts.next()?.split_once('-')?;
+        let (hash, taken) = hash.split_once('-').unwrap_or((hash, "0"));
+        let taken = taken.parse().ok()?;
         let (next, hash) = (Seq(next.parse().ok()?), hash.to_owned());
         let digits = if next == Seq(0) { 0 } else { HASH_DIGITS };
         if hash.len() != digits || !hash.bytes().all(|byte| byte.is_ascii_hexdigit()) {
             return None;
         }
-        let shown: BTreeMap<StepId, Shown> = parts.map(parse_step).collect::<Option<_>>()?;
+        let shown: BTreeMap<Source, Shown> = parts.map(parse_step).collect::<Option<_>>()?;
         // Beside the live steps, there may be one that is being committed.
-        (shown.len() <= LIVE_STEPS_MAX + 1).then_some(Self { next, hash, shown, is_ended })
+        (shown.len() <= LIVE_STEPS_MAX + 1).then_some(Self { next, hash, taken, shown, is_ended })
     }
 }
 
-fn parse_step(text: &str) -> Option<(StepId, Shown)> {
-    let [step, dispatch, run, text, checksum, side]: [&str; 6] =
-        text.split('-').collect::<Vec<_>>().try_into().ok()?;
+fn parse_step(text: &str) -> Option<(Source, Shown)> {
+    let mut fields: Vec<&str> = text.split('-').collect();
+    let call = if fields.len() == 7 { u64::from_str_radix(fields.pop()?, 16).ok()? } else { 0 };
+    let [step, dispatch, run, text, checksum, side]: [&str; 6] = fields.try_into().ok()?;
     let shown = Shown {
         dispatch: Dispatch(dispatch.parse().ok()?),
         run: u32::from_str_radix(run, 16).ok()?,
@@ -92,14 +126,20 @@ fn parse_step(text: &str) -> Option<(StepId, Shown)> {
         checksum: u64::from_str_radix(checksum, 16).ok()?,
         side: side.parse().ok()?,
     };
-    Some((step.parse().ok()?, shown))
+    Some((Source { step: step.parse().ok()?, call }, shown))
 }
 
 impl fmt::Display for Cursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}-{}", self.next, self.hash)?;
-        for (step, Shown { dispatch, run, text, checksum, side }) in &self.shown {
+        if self.taken > 0 {
+            write!(f, "-{}", self.taken)?;
+        }
+        for (Source { step, call }, Shown { dispatch, run, text, checksum, side }) in &self.shown {
             write!(f, "_{step}-{dispatch}-{run:x}-{text}-{checksum:x}-{side}")?;
+            if *call > 0 {
+                write!(f, "-{call:x}")?;
+            }
         }
         f.write_str(if self.is_ended { "_end" } else { "" })
     }
@@ -113,8 +153,9 @@ mod tests {
     fn an_id_has_the_whole_cursor() {
         let mut cursor = Cursor::default();
         assert_eq!(Cursor::parse(&cursor.to_string()), Some(cursor.clone()));
-        cursor.pass(Seq(4), Digest::default());
-        cursor.shown.entry(StepId::default()).or_default().add_text("né");
+        cursor.pass(Mark { seq: Seq(4), digest: Digest::default(), taken: 2 });
+        cursor.shown.entry(Source::default()).or_default().add_text("né");
+        cursor.shown.entry(Source { call: 0xab, ..Source::default() }).or_default().add_text("x");
         cursor.is_ended = true;
         assert_eq!(Cursor::parse(&cursor.to_string()), Some(cursor));
         for id in ["", "5", "5-", "5-0000000g", "0-_0.0-1", "0-_0.0-1-0-0-0-x"] {

@@ -4,11 +4,12 @@
 //! Any node serves it from two sources. A replica has the committed answers, which are the truth. The leader has
 //! the text of the work that goes on; without it, the stream only has less, or has it later.
 //!
-//! - **Invariant:** at `committed`, the text that the client has of an agent equals the answer in the log.
+//! - **Invariant:** at `committed`, the text that the client has of a model equals the answer in the log.
 //! - **Invariant:** the text of a dispatch comes after the items of all events that preceded its work.
 
 mod cursor;
 mod events;
+mod facts;
 mod page;
 mod transcript;
 
@@ -28,9 +29,9 @@ use workflow::SpecCache;
 
 pub use self::events::EventStream;
 use self::{
-    cursor::{Cursor, Shown},
+    cursor::{Cursor, Shown, Source},
     page::Page,
-    transcript::{Closing, End, Transcript},
+    transcript::{Closing, End, Entry, Transcript},
 };
 use crate::{
     errors,
@@ -115,13 +116,16 @@ impl Streams {
             ..ApiError::new(error::OVERLOADED, detail)
         };
         let permit = self.workers.streams().admit(id).map_err(overloaded)?;
+        // A saved answer does not say in which dispatch it was written.
+        let known = transcript.cursor.shown.iter().filter(|(_, shown)| shown.dispatch.0 > 0);
+        let dispatches = known.map(|(source, shown)| (source.step, shown.dispatch)).collect();
         Ok(SessionStream {
             streams: Arc::clone(self),
             tenant,
             id,
             definition: None,
             page: None,
-            dispatches: transcript.cursor.shown.iter().map(|(step, shown)| (*step, shown.dispatch)).collect(),
+            dispatches,
             is_from_start: transcript.cursor.next == Seq(0),
             transcript,
             updates,
@@ -183,14 +187,15 @@ impl SessionStream {
     fn read_page(&self) -> Result<Page> {
         let rows = SessionRows::new(self.streams.shards.group_of(self.id)?, self.id);
         checked(&rows, |rows| {
-            self.streams.stream_page(rows, (&self.tenant, self.id), self.transcript.cursor.next)
+            self.streams.stream_page(rows, (&self.tenant, self.id), &self.transcript.cursor)
         })
     }
 
     /// Adds the dispatches that events do not name. Each end of a dispatch raises it by one.
     fn with_dispatches(&mut self, mut page: Page) -> Page {
         let first = self.is_from_start.then_some(Dispatch(1));
-        for closing in &mut page.closings {
+        for (_, entry) in &mut page.entries {
+            let Entry::Closing(closing) = entry else { continue };
             let known = self.dispatches.remove(&closing.step);
             closing.dispatch = closing.dispatch.or(known).or(first);
             if let Some(dispatch) = closing.dispatch.filter(|_| !matches!(closing.end, End::Completed(_))) {
@@ -203,20 +208,17 @@ impl SessionStream {
     /// Turns as many events of a page into items as one response of the leader allows.
     async fn transcribe(&mut self, mut page: Page) -> Result<()> {
         // The reasoning of a call that has failed would be discarded at once.
-        let wanted = |closing: &Closing| {
-            closing.dispatch.filter(|_| !closing.is_agent || !matches!(closing.end, End::Discarded(_)))
+        let wanted = |entry: &Entry| match entry {
+            Entry::Closing(Closing { is_agent: true, end: End::Discarded(_), .. }) => None,
+            Entry::Closing(closing) => Some((closing.step, closing.dispatch?)),
+            Entry::Answer { .. } | Entry::Fact(_) => None,
         };
-        let position = |closing: &Closing| {
-            let empty = Shown { dispatch: wanted(closing)?, ..Shown::default() };
-            let shown = self.transcript.cursor.shown.get(&closing.step);
-            Some(
-                shown
-                    .filter(|shown| shown.dispatch == empty.dispatch)
-                    .unwrap_or(&empty)
-                    .position(closing.step),
-            )
+        let position = |(step, dispatch): (StepId, Dispatch)| {
+            let (source, empty) = (Source::from(step), Shown { dispatch, ..Shown::default() });
+            let shown = self.transcript.cursor.shown.get(&source);
+            shown.filter(|shown| shown.dispatch == dispatch).unwrap_or(&empty).position(source)
         };
-        let positions = page.closings.iter().filter_map(position).collect();
+        let positions = page.entries.iter().filter_map(|(_, entry)| wanted(entry)).map(position).collect();
         let poll = StreamPoll { session: self.id.to_string(), next_seq: 0, positions, is_final: true };
         let response = if poll.positions.is_empty() {
             None
@@ -227,21 +229,23 @@ impl SessionStream {
             response.map_or_else(|| (Vec::new(), u32::MAX), |rest| (rest.pieces, rest.covered.max(1)));
         let mut pieces = pieces.into_iter().peekable();
         while covered > 0
-            && let Some(closing) = page.closings.pop_front()
+            && let Some((mark, entry)) = page.entries.pop_front()
         {
-            let dispatch = wanted(&closing);
-            covered -= u32::from(dispatch.is_some());
+            let work = wanted(&entry);
+            covered -= u32::from(work.is_some());
             let rest = pieces.next_if(|piece| {
-                dispatch == Some(Dispatch(piece.dispatch)) && piece.step == closing.step.to_string()
+                work.is_some_and(|(step, dispatch)| {
+                    dispatch.0 == piece.dispatch && piece.step == step.to_string()
+                })
             });
-            self.transcript.close(&closing, rest.as_ref());
+            self.transcript.add_entry(mark, entry, rest.as_ref());
         }
-        if !page.closings.is_empty() {
+        if !page.entries.is_empty() {
             self.page = Some(page);
             return Ok(());
         }
-        if let Some((seq, digest)) = page.last {
-            self.transcript.cursor.pass(seq, digest);
+        if let Some(mark) = page.last {
+            self.transcript.cursor.pass(mark);
         }
         self.reset_canceled(page.status.is_some())?;
         if let Some(status) = page.status {
@@ -259,17 +263,17 @@ impl SessionStream {
         }
         let rows = self.streams.shards.group_of(self.id)?.latest();
         let shown = self.transcript.cursor.shown.iter();
-        let over =
-            shown.filter(|(step, shown)| is_ended || !is_running(&rows, self.id, **step, shown.dispatch));
-        let over: Vec<StepId> = over.map(|(step, _)| *step).collect();
+        let over = shown
+            .filter(|(source, shown)| is_ended || !is_running(&rows, self.id, source.step, shown.dispatch));
+        let over: Vec<Source> = over.map(|(source, _)| *source).collect();
         // Read last: a further event may be the one that has ended them.
         let owned = owned(&rows, &self.tenant, self.id);
         rows.check().map_err(errors::storage)?;
         let (row, definition) = owned?;
         if is_ended || row.next_seq == self.transcript.cursor.next {
             let values = Values::new(&rows, self.id, &definition);
-            for step in over {
-                self.transcript.reset(step, &values.path(step), "canceled");
+            for source in over {
+                self.transcript.reset(source, &values.path(source.step), "canceled");
             }
         }
         rows.check().map_err(errors::storage)
@@ -280,7 +284,7 @@ impl SessionStream {
         let (streams, id) = (Arc::clone(&self.streams), self.id);
         let (cursor, mut stopping) = (&self.transcript.cursor, streams.stopping.clone());
         let (next, positions) =
-            (cursor.next, cursor.shown.iter().map(|(step, shown)| shown.position(*step)).collect());
+            (cursor.next, cursor.shown.iter().map(|(source, shown)| shown.position(*source)).collect());
         let poll = StreamPoll { session: id.to_string(), next_seq: next.0, positions, is_final: false };
         let mut leadership = streams.shards.group_of(id)?.leadership();
         leadership.mark_unchanged();

@@ -2,28 +2,30 @@
 
 use std::{collections::VecDeque, sync::Arc};
 
-use api::{ApiError, Result, error, events::EVENTS_PAGE_MAX};
+use api::{ApiError, Result, error, events::EVENTS_PAGE_MAX, stream::StreamItem};
 use engine::values::Values;
-use ids::{Digest, Dispatch, Seq, SessionId, StepId};
-use machine::{Definition, EventData, Key, Read, Row, SessionStatus};
+use ids::{Dispatch, Seq, SessionId, StepId};
+use machine::{Definition, Event, EventData, Key, Read, Row, SessionStatus};
 use providers::Turn;
 use workflow::{Format, Spec, Task};
 
 use super::{
     Streams,
-    transcript::{Closing, End},
+    cursor::{Cursor, Mark},
+    facts::Facts,
+    transcript::{Closing, End, Entry},
 };
 use crate::session_store::owned;
 
-/// Size of its answers at which a page ends.
+/// Size of its texts at which a page ends.
 const PAGE_BYTES: usize = 1 << 20;
 
 /// Consecutive events.
 #[derive(Debug, Default)]
 pub(super) struct Page {
-    pub(super) closings: VecDeque<Closing>,
+    pub(super) entries: VecDeque<(Mark, Entry)>,
     /// The last event; `None` if there is none.
-    pub(super) last: Option<(Seq, Digest)>,
+    pub(super) last: Option<Mark>,
     /// Set if the session has ended, and has no further events.
     pub(super) status: Option<SessionStatus>,
 }
@@ -33,24 +35,32 @@ impl Streams {
         &self,
         rows: &impl Read,
         (tenant, id): (&str, SessionId),
-        from: Seq,
+        cursor: &Cursor,
     ) -> Result<Page> {
         let (row, definition) = owned(rows, tenant, id)?;
+        let from = cursor.unfinished();
+        let facts = Facts { rows, id, definition: &definition, redactor: &self.redactor };
         let (mut page, mut next, mut bytes) = (Page::default(), from, 0);
         while next < row.next_seq && next.0 - from.0 < EVENTS_PAGE_MAX as u64 && bytes < PAGE_BYTES {
             let Some(Row::Event(event, digest)) = rows.get(&Key::Event(id, next)) else {
                 return Err(ApiError::not_found(format!("event {next} of session {id} any more")));
             };
-            if let Some(step) = event.step
-                && let Some((dispatch, is_agent, end)) = self.ending(rows, &definition, step, &event.data)?
-            {
-                if let End::Completed(Some(text)) | End::Turn(_, text) = &end {
-                    bytes += text.len();
+            let mut entries = Vec::new();
+            if let Some(step) = event.step {
+                if let Some((dispatch, is_agent, end)) = self.ending(rows, &definition, step, &event.data)? {
+                    let end =
+                        if !is_agent && is_taken_for_pause(rows, id, &event) { End::Paused } else { end };
+                    let path = Values::new(rows, id, &definition).path(step);
+                    entries.push(Entry::Closing(Closing { step, path, dispatch, is_agent, end }));
                 }
-                let path = Values::new(rows, id, &definition).path(step);
-                page.closings.push_back(Closing { seq: next, digest, step, path, dispatch, is_agent, end });
+                entries.append(&mut facts.of(&event, step)?);
             }
-            page.last = Some((next, digest));
+            let (count, skipped) = (entries.len(), if next == from { cursor.taken } else { 0 });
+            for (index, entry) in entries.into_iter().enumerate().skip(skipped) {
+                bytes += entry_len(&entry);
+                page.entries.push_back((Mark { seq: next, digest, taken: (index + 1) % count }, entry));
+            }
+            page.last = Some(Mark { seq: next, digest, taken: 0 });
             next = Seq(next.0 + 1);
         }
         page.status = (row.status.is_ended() && next >= row.next_seq).then_some(row.status);
@@ -99,6 +109,30 @@ impl Streams {
         };
         Ok(Some((dispatch, format.is_some(), end)))
     }
+}
+
+/// Whether a budget has taken a task from its worker, right after a save. Its output then counts, as before a wait.
+fn is_taken_for_pause(rows: &impl Read, id: SessionId, event: &Event) -> bool {
+    let is_pause = |seq| {
+        rows.event(id, Seq(seq)).is_some_and(|event| matches!(event.data, EventData::SessionPaused { .. }))
+    };
+    matches!(event.data, EventData::StepRedispatched { .. })
+        && (is_pause(event.seq.0.saturating_sub(1)) || is_pause(event.seq.0 + 1))
+}
+
+/// Roughly the memory that the items of an entry take.
+fn entry_len(entry: &Entry) -> usize {
+    let texts = match entry {
+        Entry::Closing(Closing { end: End::Completed(Some(text)) | End::Turn(_, text), .. })
+        | Entry::Answer { text, .. } => text.len(),
+        Entry::Closing(_) => 0,
+        Entry::Fact(item) => [&item.arguments, &item.result, &item.prompt, &item.value]
+            .into_iter()
+            .flatten()
+            .map(String::len)
+            .sum(),
+    };
+    size_of::<StreamItem>() + texts
 }
 
 /// The text of an agent's output: the string itself for text and code, the content of a message, and else its JSON.

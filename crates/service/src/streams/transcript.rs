@@ -1,19 +1,32 @@
 //! Turns the leader's pieces and the events of the log into items, so that a client never has a text twice.
 
 use api::stream::StreamItem;
-use ids::{Digest, Dispatch, Seq, StepId};
+use ids::{Dispatch, StepId};
 use proto::peer::StreamPiece;
 
-use super::cursor::{Cursor, Shown};
+use super::cursor::{Cursor, Mark, Shown, Source};
 
 /// Maximum size of the text of an item.
 const DELTA_BYTES_MAX: usize = 64 << 10;
 
-/// An event that ends a dispatch of an agent or a task.
-#[derive(Debug)]
+/// Something that an event means for the stream.
+#[derive(Debug, Clone)]
+pub(super) enum Entry {
+    Closing(Closing),
+    /// A task has saved the answer of a model.
+    Answer {
+        source: Source,
+        path: String,
+        agent: String,
+        text: String,
+    },
+    /// An item about a tool or an approval.
+    Fact(Box<StreamItem>),
+}
+
+/// The end of a dispatch of an agent or a task.
+#[derive(Debug, Clone)]
 pub(super) struct Closing {
-    pub(super) seq: Seq,
-    pub(super) digest: Digest,
     pub(super) step: StepId,
     pub(super) path: String,
     /// `None` if the event does not say.
@@ -23,7 +36,7 @@ pub(super) struct Closing {
 }
 
 /// How a dispatch has ended.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) enum End {
     /// The step is complete. An agent has its answer.
     Completed(Option<String>),
@@ -48,90 +61,170 @@ impl Transcript {
         self.items.push(StreamItem { id: self.cursor.to_string(), ..item });
     }
 
-    /// Discards what the client has of a step, if anything.
-    pub(super) fn reset(&mut self, step: StepId, path: &str, reason: &'static str) {
-        if self.cursor.shown.remove(&step).is_some() {
-            self.push(StreamItem { reason: Some(reason.into()), ..StreamItem::new("reset", Some(path)) });
+    /// Discards what the client has of a source, if anything.
+    pub(super) fn reset(&mut self, source: Source, path: &str, reason: &'static str) {
+        if self.cursor.shown.remove(&source).is_some() {
+            self.push(StreamItem { reason: Some(reason.into()), ..item_of(source, path, "reset") });
         }
     }
 
     /// Adds what the leader has sent for the cursor's position.
     pub(super) fn add_piece(&mut self, step: StepId, path: &str, piece: &StreamPiece) {
-        let empty = Shown { dispatch: Dispatch(piece.dispatch), run: piece.run, ..Shown::default() };
-        let is_other = |shown: &Shown| (shown.dispatch, shown.run) != (empty.dispatch, empty.run);
-        if self.cursor.shown.get(&step).is_some_and(is_other) {
-            self.reset(step, path, "restarted");
+        let (source, dispatch) = (Source { step, call: piece.call }, Dispatch(piece.dispatch));
+        if piece.is_discarded {
+            return self.reset(source, path, "failed");
         }
+        let empty = Shown { dispatch, run: piece.run, ..Shown::default() };
+        let is_other = |shown: &Shown| (shown.dispatch, shown.run) != (empty.dispatch, empty.run);
+        if self.cursor.shown.get(&source).is_some_and(is_other) {
+            self.reset(source, path, "restarted");
+        }
+        let writer = match piece.call {
+            0 => Writer::of_step(step, path, dispatch, !piece.is_output),
+            _ => Writer::of_call(source, path, &piece.agent),
+        };
         let (kind, mut offset) = (if piece.is_output { "output" } else { "reasoning" }, piece.side_offset);
         for part in parts(&piece.side) {
             let end = offset + part.len() as u64;
-            self.cursor.shown.entry(step).or_insert(empty).side = end;
-            self.push(delta(path, empty.dispatch, kind, offset, part));
+            self.cursor.shown.entry(source).or_insert(empty).side = end;
+            self.push(writer.delta(kind, offset, part));
             offset = end;
         }
-        self.add_text(step, path, empty, &piece.text);
+        self.add_text(&writer, empty, &piece.text);
     }
 
-    fn add_text(&mut self, step: StepId, path: &str, empty: Shown, text: &str) {
+    fn add_text(&mut self, writer: &Writer<'_>, empty: Shown, text: &str) {
         for part in parts(text) {
-            let shown = self.cursor.shown.entry(step).or_insert(empty);
+            let shown = self.cursor.shown.entry(writer.source).or_insert(empty);
             let offset = shown.text;
             shown.add_text(part);
-            self.push(delta(path, empty.dispatch, "text", offset, part));
+            self.push(writer.delta("text", offset, part));
         }
     }
 
-    /// Ends a dispatch. `rest` is the end of its reasoning or output.
-    pub(super) fn close(&mut self, closing: &Closing, rest: Option<&StreamPiece>) {
-        let Closing { seq, digest, step, dispatch, .. } = *closing;
-        let (path, Some(dispatch)) = (closing.path.as_str(), dispatch) else { return };
-        if self.cursor.shown.get(&step).is_some_and(|shown| shown.dispatch != dispatch) {
-            self.reset(step, path, "restarted");
+    /// Adds an entry of the log. For a closing, `rest` is the end of the reasoning or output.
+    pub(super) fn add_entry(&mut self, mark: Mark, entry: Entry, rest: Option<&StreamPiece>) {
+        match entry {
+            Entry::Closing(closing) => self.close(mark, &closing, rest),
+            Entry::Answer { source, path, agent, text } => {
+                let writer = Writer::of_call(source, &path, &agent);
+                self.complete_answer(&writer, Shown::default(), &text);
+                self.cursor.shown.remove(&source);
+                self.cursor.pass(mark);
+                self.push(StreamItem { seq: Some(mark.seq.0), ..writer.item("committed") });
+            }
+            Entry::Fact(item) => {
+                self.cursor.pass(mark);
+                self.push(StreamItem { seq: Some(mark.seq.0), ..*item });
+            }
+        }
+    }
+
+    fn close(&mut self, mark: Mark, closing: &Closing, rest: Option<&StreamPiece>) {
+        let (step, source, path) = (closing.step, Source::from(closing.step), closing.path.as_str());
+        // An answer that is not saved by now never will be.
+        let calls = self.cursor.shown.keys().filter(|other| other.step == step && other.call > 0);
+        let unsaved: Vec<Source> = calls.copied().collect();
+        let reason = if let End::Discarded(reason) = closing.end { reason } else { "canceled" };
+        for call in unsaved {
+            self.reset(call, path, reason);
+        }
+        let Some(dispatch) = closing.dispatch else { return };
+        if self.cursor.shown.get(&source).is_some_and(|shown| shown.dispatch != dispatch) {
+            self.reset(source, path, "restarted");
         }
         if let Some(rest) = rest {
             self.add_piece(step, path, rest);
         }
         let (answer, turn) = match &closing.end {
             End::Discarded(reason) => {
-                self.cursor.pass(seq, digest);
-                return self.reset(step, path, reason);
+                self.cursor.pass(mark);
+                return self.reset(source, path, reason);
             }
             End::Completed(answer) => (answer.as_deref(), None),
             End::Turn(turn, text) => (Some(text.as_str()), Some(u32::from(*turn))),
             End::Paused => (None, None),
         };
+        let writer = Writer::of_step(step, path, dispatch, closing.is_agent);
         if let Some(answer) = answer {
-            self.complete_answer(step, path, dispatch, answer);
+            self.complete_answer(&writer, Shown { dispatch, ..Shown::default() }, answer);
         }
-        self.cursor.pass(seq, digest);
-        if self.cursor.shown.remove(&step).is_some() || closing.is_agent {
-            let committed = StreamItem::new("committed", Some(path));
-            self.push(StreamItem { dispatch: Some(dispatch.0), seq: Some(seq.0), turn, ..committed });
+        self.cursor.pass(mark);
+        if self.cursor.shown.remove(&source).is_some() || closing.is_agent {
+            self.push(StreamItem { seq: Some(mark.seq.0), turn, ..writer.item("committed") });
         }
     }
 
     /// Adds what it takes for the client's text to equal the committed answer.
-    fn complete_answer(&mut self, step: StepId, path: &str, dispatch: Dispatch, answer: &str) {
-        let empty = Shown { dispatch, ..Shown::default() };
-        let shown = self.cursor.shown.get(&step).copied().unwrap_or(empty);
+    fn complete_answer(&mut self, writer: &Writer<'_>, empty: Shown, answer: &str) {
+        let shown = self.cursor.shown.get(&writer.source).copied().unwrap_or(empty);
         let rest = shown.rest(answer);
         if rest.is_none() {
-            self.cursor.shown.insert(step, Shown { text: 0, checksum: 0, ..shown });
-            let reset = StreamItem::new("reset", Some(path));
+            self.cursor.shown.insert(writer.source, Shown { text: 0, checksum: 0, ..shown });
+            let reset = item_of(writer.source, writer.path, "reset");
             self.push(StreamItem { kind: Some("text".into()), reason: Some("revised".into()), ..reset });
         }
-        self.add_text(step, path, empty, rest.unwrap_or(answer));
+        self.add_text(writer, empty, rest.unwrap_or(answer));
     }
 }
 
-fn delta(path: &str, dispatch: Dispatch, kind: &'static str, offset: u64, text: &str) -> StreamItem {
-    StreamItem {
-        dispatch: Some(dispatch.0),
-        kind: Some(kind.into()),
-        offset: Some(offset),
-        text: Some(text.to_owned()),
-        ..StreamItem::new("delta", Some(path))
+/// A source with what its items say about it.
+struct Writer<'a> {
+    source: Source,
+    /// That of its step.
+    path: &'a str,
+    dispatch: Dispatch,
+    agent: Option<&'a str>,
+}
+
+impl<'a> Writer<'a> {
+    fn of_step(step: StepId, path: &'a str, dispatch: Dispatch, is_agent: bool) -> Self {
+        Self { source: step.into(), path, dispatch, agent: is_agent.then(|| agent_name(path)) }
     }
+
+    /// To clients, the call of a task is a step that is dispatched once.
+    fn of_call(source: Source, path: &'a str, agent: &'a str) -> Self {
+        Self { source, path, dispatch: Dispatch(1), agent: Some(agent) }
+    }
+
+    fn item(&self, r#type: &'static str) -> StreamItem {
+        let mut item = item_of(self.source, self.path, r#type);
+        (item.dispatch, item.agent) = (Some(self.dispatch.0), self.agent.map(str::to_owned));
+        if self.source.call == 0 && self.agent.is_some() {
+            item.call = Some(agent_call(self.source.step, self.dispatch));
+        }
+        item
+    }
+
+    fn delta(&self, kind: &'static str, offset: u64, text: &str) -> StreamItem {
+        StreamItem {
+            kind: Some(kind.into()),
+            offset: Some(offset),
+            text: Some(text.to_owned()),
+            ..self.item("delta")
+        }
+    }
+}
+
+/// The call of a task has a path of its own, so that a client which keeps texts by step keeps calls apart.
+fn item_of(source: Source, path: &str, r#type: &'static str) -> StreamItem {
+    let Some(call) = task_call(source.call) else { return StreamItem::new(r#type, Some(path)) };
+    StreamItem { step: Some(format!("{path}/{call}")), call: Some(call), ..StreamItem::new(r#type, None) }
+}
+
+/// The name of an agent of a workflow is the id of its step.
+pub(super) fn agent_name(path: &str) -> &str {
+    path.rsplit_once('/').map_or(path, |(_, id)| id)
+}
+
+/// The `call` of an agent of a workflow.
+pub(super) fn agent_call(step: StepId, dispatch: Dispatch) -> String {
+    format!("{step}-{dispatch}")
+}
+
+/// The `call` of a task's model, unless there is none.
+pub(super) fn task_call(call: u64) -> Option<String> {
+    (call > 0).then(|| format!("{call:012x}"))
 }
 
 /// Splits a text into parts that fit into an item.
@@ -144,57 +237,4 @@ fn parts(mut text: &str) -> impl Iterator<Item = &str> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn closing(end: End) -> Closing {
-        let (seq, digest, step) = (Seq(2), Digest::default(), StepId::default());
-        Closing { seq, digest, step, path: "a".into(), dispatch: Some(Dispatch(1)), is_agent: true, end }
-    }
-
-    /// The items for pieces of runs, and for the end of their dispatch.
-    fn transcribed(pieces: &[(u32, &str)], end: End) -> Vec<StreamItem> {
-        let mut transcript = Transcript::default();
-        for &(run, text) in pieces {
-            let piece = StreamPiece { dispatch: 1, run, text: text.to_owned(), ..StreamPiece::default() };
-            transcript.add_piece(StepId::default(), "a", &piece);
-        }
-        transcript.close(&closing(end), None);
-        assert!(transcript.cursor.shown.is_empty());
-        transcript.items
-    }
-
-    fn outline(items: &[StreamItem]) -> Vec<&str> {
-        items
-            .iter()
-            .map(|item| item.text.as_deref().or(item.reason.as_deref()).unwrap_or(&*item.r#type))
-            .collect()
-    }
-
-    #[test]
-    fn the_text_after_the_last_reset_is_the_committed_answer() {
-        let answer = || End::Completed(Some("one two".into()));
-        assert_eq!(outline(&transcribed(&[], answer())), ["one two", "committed"]);
-        assert_eq!(outline(&transcribed(&[(7, "one")], answer())), ["one", " two", "committed"]);
-        let fallback = transcribed(&[(7, "on"), (8, "one two")], answer());
-        assert_eq!(outline(&fallback), ["on", "restarted", "one two", "committed"]);
-        assert_eq!(
-            outline(&transcribed(&[(7, "```")], answer())),
-            ["```", "revised", "one two", "committed"]
-        );
-        assert_eq!(outline(&transcribed(&[(7, "one")], End::Discarded("failed"))), ["one", "failed"]);
-        assert_eq!(transcribed(&[(7, "one")], End::Turn(1, "one".into()))[1].turn, Some(1));
-    }
-
-    #[test]
-    fn a_stream_resumes_after_each_of_its_items() {
-        let answer = || End::Completed(Some("é€".repeat(DELTA_BYTES_MAX / 2)));
-        let items = transcribed(&[(7, "other")], answer());
-        assert_eq!(items.len(), 6);
-        for (index, item) in items.iter().enumerate().take(5) {
-            let mut resumed = Transcript { cursor: Cursor::parse(&item.id).unwrap(), items: Vec::new() };
-            resumed.close(&closing(answer()), None);
-            assert!(resumed.items == items[index + 1..], "after item {index}");
-        }
-    }
-}
+mod tests;

@@ -2,6 +2,7 @@
 
 mod adoption;
 mod backlog;
+mod items;
 mod line;
 mod nodes;
 mod offer;

@@ -2,8 +2,8 @@
 
 use consensus::{Group, Groups};
 use machine::{
-    Command, Failure, FailureClass, Outcome, Part, Read as _, Refusal, Resolution, ResolveStep, SavedResult,
-    StepDetail, limits,
+    Command, Failure, FailureClass, Feature, Outcome, Part, Read as _, Refusal, Resolution, ResolveStep,
+    SavedResult, StepDetail, limits,
 };
 use offload::offload;
 use proto::{
@@ -12,7 +12,7 @@ use proto::{
 };
 
 use super::{
-    Matching,
+    Matching, items,
     outcome::{belongs_to, code},
     refused::BilledPart,
 };
@@ -39,7 +39,7 @@ impl Matching {
 
     /// Saves results. Returns `None` if the sender must try again.
     pub(crate) async fn save(&self, id: TaskId, tenant: &str, save: api::Save) -> Option<api::Saved> {
-        let api::Save { task, after, results } = save;
+        let api::Save { task, after, mut results } = save;
         let refused = |code: &str, message: String| {
             let refused = TaskFailure { code: code.to_owned(), message, permanent: true };
             Some(api::Saved { task: task.clone(), refused: Some(refused), journal: None })
@@ -56,6 +56,12 @@ impl Matching {
         if !belongs_to(group, id, tenant)? {
             return refused("revoked", "there is no such task".to_owned());
         }
+        let has_items =
+            |result: &api::SavedResult| result.part.as_ref().is_some_and(|part| !part.items.is_empty());
+        if results.iter().any(has_items) && !group.latest().shard().has(Feature::PartItems) {
+            results.iter_mut().filter_map(|result| result.part.as_mut()).for_each(|part| part.items.clear());
+        }
+        self.end_answers(id, &results);
         let (count, unpriced) = (after as usize + results.len(), self.unpriced(&results));
         let billed = BilledPart::list(after, &results);
         let results: Vec<SavedResult> = match results.into_iter().map(|of| self.result(of)).collect() {
@@ -118,7 +124,7 @@ impl Matching {
                 return Err(format!("{name:?} has neither an output nor a failure"));
             }
         };
-        let api::Part { kind, input_json, duration_ms, usage } = part.unwrap_or_default();
+        let api::Part { kind, input_json, duration_ms, usage, items } = part.unwrap_or_default();
         if !["", Part::MODEL, Part::TOOL].contains(&kind.as_str()) {
             return Err(format!("the kind of {name:?} must be `model`, `tool` or empty"));
         }
@@ -133,6 +139,7 @@ impl Matching {
             duration_ms,
             failure_data,
             report,
+            items: items::checked(items).map_err(|problem| format!("an item of {name:?} {problem}"))?,
         };
         Ok(SavedResult { name, result, part: (part != Part::default()).then(|| part.into()) })
     }

@@ -113,11 +113,11 @@ impl Connection {
     }
 
     /// Passes output of a task on to its leader.
-    pub fn output(&self, id: TaskId, text: &str) {
+    pub fn output(&self, id: TaskId, text: &str, answers: Vec<api::AnswerPiece>) {
         self.keep_alive();
         let is_own = self.pool.registry.lock().has(self.worker, id);
-        if is_own && !text.is_empty() {
-            self.pool.send_output(id, text);
+        if is_own && !(text.is_empty() && answers.is_empty()) {
+            self.pool.send_output(id, text, answers);
         }
     }
 
@@ -127,6 +127,7 @@ impl Connection {
         self.keep_alive();
         // Without the task, its worker is about to learn that it is no longer needed.
         if has_usage(&save) || self.pool.registry.lock().has(self.worker, id) {
+            self.pool.drop_saved_answers(id, &save.results);
             let (pool, worker, tenant) = (Arc::clone(&self.pool), self.worker, self.tenant.to_string());
             tokio::spawn(async move {
                 pool.save(worker, id, tenant, save).await;

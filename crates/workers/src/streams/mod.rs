@@ -5,6 +5,7 @@
 //! - **Invariant:** none of this is in the log, and losing it changes no outcome.
 //! - **Invariant:** work that has written nothing has no entry.
 
+mod answers;
 mod segment;
 #[cfg(test)]
 mod tests;
@@ -21,11 +22,18 @@ use std::{
 use hashbrown::HashMap;
 use ids::{Dispatch, Seq, SessionId, StepId};
 use parking_lot::Mutex;
-use proto::peer::{StreamPieces, StreamPoll, StreamPosition};
+use proto::{
+    api::AnswerPiece,
+    peer::{StreamPieces, StreamPoll, StreamPosition},
+};
 use tokio::{sync::watch, time::Instant};
 
+pub(crate) use self::answers::saved_calls;
 pub use self::segment::TextKind;
-use self::segment::{Redact, Segment};
+use self::{
+    answers::Answers,
+    segment::{Redact, Segment},
+};
 use crate::TaskId;
 
 /// Maximum number of steps of a session that a reader follows at a time. The id of each of its items names them all.
@@ -68,6 +76,7 @@ pub struct StreamCounts {
 #[derive(Default)]
 struct State {
     open: BTreeMap<TaskId, Segment>,
+    answers: BTreeMap<TaskId, Answers>,
     closed: HashMap<TaskId, Segment>,
     /// When the closed ones expire, oldest first.
     expiry: VecDeque<(Instant, TaskId)>,
@@ -87,21 +96,28 @@ impl State {
 
     /// What is new of the work that goes on.
     fn read_open(&self, session: SessionId, poll: &StreamPoll) -> StreamPieces {
-        let known: BTreeMap<TaskId, &StreamPosition> = poll
+        let known: BTreeMap<(TaskId, u64), &StreamPosition> = poll
             .positions
             .iter()
-            .filter_map(|position| Some((task_id(session, position)?, position)))
+            .filter_map(|position| Some(((task_id(session, position)?, position.call), position)))
             .collect();
-        let continued = known
-            .iter()
-            .filter_map(|(id, position)| self.open.get(id)?.read(*id, Some(*position), PIECE_BYTES_MAX));
+        let known = &known;
+        let continued = known.iter().filter_map(|((id, call), position)| match call {
+            0 => self.open.get(id)?.read(*id, Some(*position), PIECE_BYTES_MAX),
+            _ => self.answers.get(id)?.continued(*id, position),
+        });
         let first = TaskId { session, step: StepId::default(), dispatch: Dispatch(0) };
+        let tasks = self.answers.range(first..).take_while(|(id, _)| id.session == session);
+        let answers = tasks.flat_map(|(&id, answers)| {
+            answers.begun(id, Seq(poll.next_seq), move |call| known.contains_key(&(id, call)))
+        });
         let begun = self
             .open
             .range(first..)
             .take_while(|(id, _)| id.session == session)
-            .filter(|(id, segment)| segment.since.0 <= poll.next_seq && !known.contains_key(*id))
+            .filter(|(id, segment)| segment.since.0 <= poll.next_seq && !known.contains_key(&(**id, 0)))
             .filter_map(|(id, segment)| segment.read(*id, None, PIECE_BYTES_MAX))
+            .chain(answers)
             .take(LIVE_STEPS_MAX.saturating_sub(known.len()));
         let (mut response, mut bytes) = (StreamPieces::default(), 0);
         for piece in continued.chain(begun) {
@@ -246,6 +262,37 @@ impl StreamWriter {
         state.polls.remove(&self.id.session);
     }
 
+    /// Appends to an answer of a task's model. Readers get a new one once they have the events before `since`.
+    pub(crate) fn write_answer(&self, piece: &AnswerPiece, since: Seq) {
+        let redact = self.streams.redact.get().map(|redact| &**redact);
+        self.change_answers(piece.text.len(), |answers, has_room| {
+            answers.write(piece, since, redact, has_room)
+        });
+    }
+
+    /// Drops the text of an answer that is about to be saved, and ignores any more of it.
+    pub(crate) fn end_answer(&self, call: u64) {
+        self.change_answers(0, |answers, _| {
+            answers.end(call, false);
+            0
+        });
+    }
+
+    /// `change` is told whether there is room, and returns how many of the `written` bytes it has dropped.
+    fn change_answers(&self, written: usize, change: impl FnOnce(&mut Answers, bool) -> usize) {
+        self.has_written.store(true, Ordering::Relaxed);
+        let mut guard = self.streams.state.lock();
+        let state = &mut *guard;
+        while state.counts.bytes >= NODE_BYTES_MAX && state.evict() {}
+        let has_room = state.counts.bytes < NODE_BYTES_MAX;
+        let answers = state.answers.entry(self.id).or_default();
+        state.counts.bytes -= answers.bytes();
+        state.counts.dropped += change(answers, has_room) as u64;
+        state.counts.bytes += answers.bytes();
+        state.counts.written += written as u64;
+        state.polls.remove(&self.id.session);
+    }
+
     /// Discards what has been written, because another request answers instead.
     pub fn restart(&self) {
         if !self.has_written.load(Ordering::Relaxed) {
@@ -267,6 +314,8 @@ impl Drop for StreamWriter {
             return;
         }
         let mut state = self.streams.state.lock();
+        let answers = state.answers.remove(&self.id);
+        state.counts.bytes -= answers.map_or(0, |answers| answers.bytes());
         let Some(mut segment) = state.open.remove(&self.id) else { return };
         state.counts.bytes -= segment.bytes();
         if segment.close() {

@@ -60,6 +60,11 @@ impl Segment {
         Self { since, run, is_restarted: false, is_output: false, answer, side }
     }
 
+    /// For a call of a task's model. Its text never starts over, so it has the same run at every leader.
+    pub(super) fn of_call(since: Seq) -> Self {
+        Self { run: 1, ..Self::new(since) }
+    }
+
     /// The memory that it takes, with its entries in the maps.
     pub(super) fn bytes(&self) -> usize {
         let bytes = |track: &Track| track.kept.capacity() + track.held.capacity();
@@ -137,6 +142,7 @@ impl Segment {
             side: side.to_owned(),
             is_output: self.is_output,
             side_offset,
+            ..StreamPiece::default()
         })
     }
 }

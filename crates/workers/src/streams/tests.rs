@@ -17,7 +17,7 @@ fn request(positions: Vec<StreamPosition>, is_final: bool) -> StreamPoll {
 }
 
 fn position(run: u32, text: u64) -> Vec<StreamPosition> {
-    vec![StreamPosition { step: StepId::default().to_string(), dispatch: 1, run, text, side: 0 }]
+    vec![StreamPosition { step: StepId::default().to_string(), dispatch: 1, run, text, side: 0, call: 0 }]
 }
 
 /// The pieces that a poll gets without waiting.
@@ -45,6 +45,37 @@ async fn a_poll_waits_for_what_its_reader_lacks() {
     writer.write(TextKind::Answer, "another");
     let piece = pieces(&streams, &poll).remove(0);
     assert_eq!((piece.text.as_str(), piece.run == run), ("another", false));
+}
+
+#[tokio::test]
+async fn the_answers_of_a_task_are_kept_apart_until_they_end() {
+    let streams = Arc::new(Streams::default());
+    let writer = writer(&streams, 0);
+    let piece =
+        |call, offset, text: &str| AnswerPiece { call, offset, text: text.into(), ..AnswerPiece::default() };
+    let read = |positions| -> Vec<(u64, String)> {
+        pieces(&streams, &request(positions, false))
+            .into_iter()
+            .map(|piece| (piece.call, piece.text))
+            .collect()
+    };
+    // The third call lacks its beginning, and the first one has a gap.
+    for (call, offset, text) in [(1, 0, "a"), (2, 0, "x"), (1, 1, "b"), (3, 1, "?"), (1, 3, "d"), (2, 1, "y")]
+    {
+        writer.write_answer(&piece(call, offset, text), Seq(3));
+    }
+    assert_eq!(read(vec![]), [(1, "ab".to_owned()), (2, "xy".to_owned())]);
+    let at = |call| vec![StreamPosition { call, ..position(1, 1).remove(0) }];
+    assert_eq!(read(at(2)), [(2, "y".to_owned()), (1, "ab".to_owned())]);
+
+    writer.end_answer(1);
+    writer.end_answer(4);
+    writer.write_answer(&piece(4, 0, "late"), Seq(3));
+    writer.write_answer(&AnswerPiece { discarded: true, ..piece(2, 0, "") }, Seq(3));
+    assert!(read(vec![]).is_empty() && read(at(1)).is_empty());
+    assert!(pieces(&streams, &request(at(2), false))[0].is_discarded);
+    drop(writer);
+    assert_eq!(streams.counts().bytes, 0);
 }
 
 #[tokio::test]
