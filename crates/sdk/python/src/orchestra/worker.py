@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 import logging
 import os
 import random
@@ -414,33 +415,46 @@ class Worker:
         saved = await self._cache.load(assigned, lambda fetch: self._ask(assigned.id, wire.FromWorker(fetch=fetch)))
         if run := await self._parking.resume(assigned, saved, self._save, bill.add, output.write):
             return await self._parking.outcome(assigned, run)
-        has_few = len(saved) <= _FEW_RESULTS_MAX
-        journal = Journal(saved) if has_few else await processes.in_thread("index", lambda: Journal(saved))
-        input = await from_json(assigned.input_json or "null")
-        timeout = assigned.timeout_ms / 1000 or None
-        parts = Parts(assigned.id, journal, self._save, what, timeout, self._concurrent_waits, bill.add)
-        task = Task(
-            id=assigned.id,
-            session=assigned.session,
-            step=assigned.step,
-            queue=assigned.queue,
-            attempt=assigned.attempt,
-            input=input,
-            idempotency_key=assigned.idempotency_key,
-            traceparent=assigned.traceparent,
-            timeout=timeout,
-            resources=Resources(assigned.resources.memory_bytes or None, assigned.resources.millicpus / 1000 or None),
-            _report=report,
-            _parts=parts,
-            _write=output.write,
-        )
-        if len(saved) < parking.RESULTS_MIN:
-            return await parts.handle(lambda: self._call(task))
-        return await self._parking.outcome(assigned, self._parking.start(assigned, task, lambda: self._call(task)))
 
-    async def _call(self, task: Task) -> Any:
-        current.set(task)
-        return await processes.call(task.id, self._handlers[task.queue], task)
+        def make_parts(journal: Journal, timeout: float | None) -> Parts:
+            return Parts(assigned.id, journal, self._save, what, timeout, self._concurrent_waits, bill.add)
+
+        task = await new_task(assigned, saved, make_parts, _report=report, _write=output.write)
+        handler = functools.partial(call_handler, self._handlers[task.queue], task)
+        if len(saved) < parking.RESULTS_MIN:
+            return await task._parts.handle(handler)
+        return await self._parking.outcome(assigned, self._parking.start(assigned, task, handler))
+
+
+async def new_task(
+    assigned: wire.Task,
+    saved: list[wire.SavedResult],
+    make_parts: Callable[[Journal, float | None], Parts],
+    **links: Any,
+) -> Task:
+    """What a handler is given, with or without a node. `links` are the fields of the task that need a connection."""
+    has_few = len(saved) <= _FEW_RESULTS_MAX
+    journal = Journal(saved) if has_few else await processes.in_thread("index", lambda: Journal(saved))
+    timeout = assigned.timeout_ms / 1000 or None
+    return Task(
+        id=assigned.id,
+        session=assigned.session,
+        step=assigned.step,
+        queue=assigned.queue,
+        attempt=assigned.attempt,
+        input=await from_json(assigned.input_json or "null"),
+        idempotency_key=assigned.idempotency_key,
+        traceparent=assigned.traceparent,
+        timeout=timeout,
+        resources=Resources(assigned.resources.memory_bytes or None, assigned.resources.millicpus / 1000 or None),
+        _parts=make_parts(journal, timeout),
+        **links,
+    )
+
+
+async def call_handler(handler: Handler, task: Task) -> Any:
+    current.set(task)
+    return await processes.call(task.id, handler, task)
 
 
 def _stop_all() -> None:
