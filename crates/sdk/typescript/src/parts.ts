@@ -48,6 +48,16 @@ export interface Host {
   readonly concurrentWaits?: boolean;
   /** Whether the run may be asked to go on after a wait. */
   readonly mayPark?: boolean;
+  /** Learns of each call of the handler itself. */
+  noteCall?(call: Made): void;
+  /** Whether a part of the handler itself may begin. If not, it is held: the run takes it for a wait. */
+  mayBegin?(stored: string): boolean;
+}
+
+/** A part or a wait, as it was asked for. */
+export interface Made extends Pick<Wait, "stored" | "awaited" | "options"> {
+  readonly name: string;
+  readonly kind: Kind;
 }
 
 /** How a run has ended: with the `result` of a message `Outcome`, or with an error. */
@@ -138,7 +148,7 @@ export class Parts {
     return Boolean(this.#host.mayPark) && !hasMoved && !this.hasAbandoned && !this.order.hasTimer;
   }
 
-  /** Whether parts were still running when the run ended. */
+  /** Whether parts are running, or still were when the run ended. */
   get hasAbandoned(): boolean {
     return this.#running.size > 0;
   }
@@ -165,10 +175,10 @@ export class Parts {
       const { result } = entry;
       const wait = waits.get(result.name);
       if (wait?.kind) {
-        const { kind, answer } = wait;
+        const { kind, answer, options } = wait;
         this.#waits.pending.delete(wait);
         this.#journal.reserve(entry);
-        this.#journal.claim(entry, kind, () => answer(() => replay(result, kind, () => this.#value(result))));
+        this.#journal.claim(entry, kind, () => answer(() => replay(result, kind, () => this.#value(result), options)));
       } else if (this.#journal.missed.has(result.name)) {
         // Another worker has saved a result for a call that this run has left without one.
         return false;
@@ -328,6 +338,7 @@ export class Parts {
     checkName(name, kind);
     const position = this.#position(scope, name, kind);
     const { stored, entry } = this.#fatally(scope, () => this.#journal.find(scope.prefix, name, kind));
+    if (scope === this.#root) this.#host.noteCall?.({ name, kind, stored, awaited: action?.awaited, options });
     const [promise, settle] = answerable();
     const answer = (result: () => unknown) => {
       this.order.delivered(position);
@@ -340,7 +351,7 @@ export class Parts {
       return { promise };
     }
     if (!action) return {};
-    const call = { scope, stored, kind, answer, ...action };
+    const call = { scope, stored, kind, answer, options, ...action };
     this.#requested.push(call);
     return { promise, call };
   }
@@ -529,6 +540,8 @@ export class Parts {
       if (this.#refusal) {
         this.#spoil(call.scope);
         call.answer(thrower(this.#refusal));
+      } else if (call.begin && call.scope === this.#root && this.#host.mayBegin?.(call.stored) === false) {
+        this.#waits.begin({ ...call, awaited: {}, isShared: true });
       } else if (call.begin) {
         this.#running.add(call);
         call.begin();

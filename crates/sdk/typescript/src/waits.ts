@@ -6,6 +6,7 @@ import type { Awaited, Outcome } from "./generated/messages.js";
 import type { Kind } from "./journal.js";
 import type { Scope } from "./order.js";
 import { type Answer, thrower } from "./promises.js";
+import type { PartOptions } from "./task.js";
 
 /** A promise while a large value is written. */
 export type Awaiting = Draft<Awaited> | Promise<Draft<Awaited>>;
@@ -18,6 +19,8 @@ export interface Wait {
   readonly answer: Answer;
   readonly awaited?: Awaiting;
   readonly renew_json?: string;
+  /** For a part that is held. */
+  readonly options?: PartOptions;
   /** Whether it may be pending beside other waits. */
   isShared?: boolean;
 }
