@@ -16,7 +16,7 @@ use machine::{
 };
 use serde_json::Value;
 use workflow::{
-    DeclaredAdmission,
+    DeclaredAdmission, ListSource,
     evaluate::{self, Template},
 };
 
@@ -103,6 +103,10 @@ pub struct Run {
 #[must_use]
 pub fn names(definition: &Definition, node: u16) -> Vec<String> {
     let node = &definition.nodes[usize::from(node)];
+    // An answer under the name of the queue is meant for a tool.
+    if lists_tools(definition, &node.name) {
+        return vec![node.name.clone()];
+    }
     let tool = definition.nodes.iter().find_map(|agent| match &agent.kind {
         NodeKind::Agent { tools, .. } => tools.iter().find(|(_, block)| *block == node.block),
         _ => None,
@@ -114,6 +118,18 @@ pub fn names(definition: &Definition, node: u16) -> Vec<String> {
         _ => None,
     };
     [Some(node.name.clone()), tool.map(|(name, _)| name.clone()), other].into_iter().flatten().collect()
+}
+
+/// Whether the compiler has added the step with this id, to ask a worker for the tools of an agent.
+fn lists_tools(definition: &Definition, id: &str) -> bool {
+    let source = ListSource::Step(id.to_owned());
+    let agents = definition.nodes.iter().filter(|node| id.starts_with(node.name.as_str()));
+    agents.filter_map(|node| workflow::Spec::parse(&node.spec).ok()).any(|spec| match spec.task {
+        workflow::Task::Agent(agent) => {
+            agent.tools.iter().filter_map(|tool| tool.listing.as_ref()).any(|list| list.source == source)
+        }
+        _ => false,
+    })
 }
 
 /// Runs a session until it has ended, or nothing more can happen.
@@ -310,6 +326,26 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn the_tools_of_a_worker_need_only_their_own_answers() {
+        let source = "name: w
+steps:
+  - id: desk
+    agent: {role: r, prompt: p, tools: [{mcp: {queue: shop, tools: [track]}}]}
+";
+        let definition = workflow::compile("w", source).unwrap();
+        let answer = |reply| Answer { reply, delay_ms: 0, usage: Usage::default() };
+        let say = |text: &str| answer(Reply::Value(text.into()));
+        for name in ["track", "shop"] {
+            let desk = vec![answer(Reply::Calls(vec![("track".into(), json!({}))])), say("done")];
+            let answers = [("desk".to_owned(), desk), (name.to_owned(), vec![say("first"), say("second")])];
+            let script = Script { input: json!({}), answers: answers.into(), events: Vec::new() };
+            let run = run(&definition, script).unwrap();
+            assert_eq!(run.status, "completed");
+            assert!(run.completed.iter().any(|visit| visit.value == "first" && visit.path != "desk_tools_1"));
+        }
+    }
 
     #[test]
     fn a_null_in_a_name_or_a_request_fails_as_on_a_node() {

@@ -12,7 +12,7 @@ use workflow::{
     evaluate::{self, Template},
 };
 
-use super::{Answer, Reply, Session, Visit, names};
+use super::{Answer, Reply, Session, Visit, lists_tools, names};
 use crate::{evaluation, model_call::output, steps::memory_texts};
 
 /// The name under which a script has the answers for all other steps.
@@ -144,7 +144,10 @@ impl Session {
                 return Ok(Need::Answer(texts.join("\n").trim_start_matches('\n').into(), None));
             }
             Task::External(input) | Task::Child { input, .. } => {
-                return Ok(Need::Answer(value(input)?, None));
+                // Only a real model reads the list of a worker's tools.
+                let name = &self.definition.nodes[usize::from(step.node)].name;
+                let default = lists_tools(&self.definition, name).then(|| json!({}));
+                return Ok(Need::Answer(value(input)?, default));
             }
             Task::Mcp(call) => return Ok(Need::Answer(value(&call.arguments)?, None)),
             Task::Http(call) => {
