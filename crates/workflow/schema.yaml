@@ -53,7 +53,7 @@ definitions:
       conversation:
         $ref: "#/definitions/conversation"
         description: >-
-          A history that sessions share. At least one agent must have `conversation: true`.
+          A history that sessions share. At least one agent or task must have `conversation: true`.
       expose:
         anyOf: [{enum: [mcp, openai]}, {type: array, items: {enum: [mcp, openai]}}]
         description: >-
@@ -215,6 +215,14 @@ definitions:
       so that half of that remains; the last exchange stays if it fits alone. If the vendor still refuses the request as
       too long, the same attempt halves the exchanges again and again. What was left out stays out for later messages,
       so that the vendor's prompt cache keeps working, but it is not deleted.
+
+      A summary takes its place, unless `context_tokens` is below 1,000. The agent's role writes it after the answer
+      that has trimmed the history, at the session's cost. Until then, and if that call fails, it consists of excerpts.
+      The calls of tools in one exchange are shortened to about a quarter of the context.
+
+      A session that only waits for an approval gives up the lock, and gets it back before it goes on. Meanwhile, the
+      models of later messages are told of the approval, and are offered the tool `withdraw_approval`, which rejects
+      it. Exchanges are in the order of their ends, and one that was overtaken says so.
     type: object
     additionalProperties: false
     required: [name]
@@ -222,8 +230,8 @@ definitions:
       name:
         $ref: "#/definitions/template"
         description: >-
-          A template over `input`: up to 100 ASCII letters, digits and `._-:@`, beginning with a letter or digit. All
-          workflows of a tenant share the names.
+          A template over `input`: up to 100 bytes without spaces, control characters and `/`, such as an email address.
+          All workflows of a tenant share the names.
       if_locked:
         enum: [wait, refuse, replace, replace_queued]
         default: wait
@@ -561,6 +569,12 @@ definitions:
       resources:
         $ref: "#/definitions/resources"
         description: What the task may use; by default all that its worker allows.
+      conversation:
+        type: boolean
+        default: false
+        description: >-
+          Whether the handler gets the history and the state of the workflow's conversation, and the step adds an
+          exchange to it.
     x-failures:
       command_failed: The command of `run-worker` has exited with another code than 0. Retried, unless that is 65.
       command_not_run: The command could not be started. Retried.

@@ -26,7 +26,7 @@ pub const LIST: Endpoint<ConversationsQuery, (), ConversationPage> =
 
 /// Gets a conversation.
 pub const GET: Endpoint<(), (), Conversation> = Endpoint::new(Operation::GetConversation, |doc| {
-    doc.summary("Get a conversation, without its exchanges").path("name", name_schema());
+    doc.summary("Get a conversation with its state, without its exchanges").path("name", name_schema());
 });
 
 /// Lists the exchanges of a conversation.
@@ -42,7 +42,7 @@ pub const DELETE: Endpoint<(), (), Done> = Endpoint::new(Operation::DeleteConver
 });
 
 fn name_schema() -> Schema {
-    json_schema!({"type": "string", "pattern": "^[0-9A-Za-z][-0-9A-Za-z._:@]{0,99}$"})
+    json_schema!({"type": "string", "pattern": r"^[^/\s]{1,100}$"})
 }
 
 /// Selects a page of conversations.
@@ -86,6 +86,12 @@ pub struct Conversation {
     pub updated_at: Text<Timestamp>,
     /// When it is removed, unless it goes on.
     pub expires_at: Text<Timestamp>,
+    /// What its handlers have stored. Not in a list.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub state: Option<Value>,
+    /// What takes the place of the exchanges before `context_from`. Not in a list.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub summary: Option<String>,
     /// In a list of a router: the name of the region that has it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub region: Option<String>,
@@ -103,6 +109,8 @@ impl Conversation {
             created_at: Text(row.created_at),
             updated_at: Text(row.updated_at),
             expires_at: Text(row.expires_at),
+            state: None,
+            summary: None,
             region: None,
         }
     }
@@ -132,6 +140,17 @@ pub struct ExchangePage {
     pub next: Option<u64>,
 }
 
+/// A call of a tool in an exchange.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+pub struct ExchangeTool {
+    /// The tool.
+    pub name: String,
+    /// Its arguments, as JSON text.
+    pub arguments: String,
+    /// What the model was told. Long results are shortened.
+    pub result: String,
+}
+
 /// A message of the user, and the model's answer.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct Exchange {
@@ -141,11 +160,14 @@ pub struct Exchange {
     pub session: Text<SessionId>,
     /// When it was added.
     pub at: Text<Timestamp>,
-    /// The agent's rendered `prompt`.
+    /// The agent's rendered `prompt`, or the message that a handler has answered.
     pub prompt: String,
     /// The value of the agent's `files`.
     pub files: Value,
-    /// The text of the model's last turn.
+    /// The calls of tools that were made in order to answer it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub tools: Vec<ExchangeTool>,
+    /// The text of the model's last turn, or the output of the handler.
     pub answer: String,
     /// The estimate of its tokens, which counts against the workflow's `conversation.context_tokens`.
     pub tokens: u64,

@@ -75,7 +75,7 @@ pub async fn start_all<L: Future<Output = Option<String>>, F: Future<Output = Re
     }
     let mut keyed = Vec::new();
     for (place, start) in sessions.into_iter().enumerate() {
-        let mut lock = text(&start, "lock_key");
+        let mut lock = text(&start, "lock_key").or_else(|| text(&start, "conversation"));
         if let (None, Some(workflow)) = (&lock, text(&start, "workflow")) {
             let small = || start.get("input").unwrap_or(&Value::Null).to_string().into();
             lock = declared_lock(workflow, inputs.get(&place).cloned().unwrap_or_else(small)).await;

@@ -47,6 +47,7 @@ mod steps;
 mod texts;
 mod timers;
 pub mod values;
+mod waiting_turns;
 mod work;
 
 pub use admission::{MemoryCall, MemoryReply, Place, Room, StepAdmission, StepGate};

@@ -46,6 +46,9 @@ pub enum Feature {
     World,
     /// A shard has replicas on only some nodes, and a cluster gains shards.
     Placement,
+    /// Tasks take part in conversations, which have a state and a summary, and whose exchanges have their tool calls. A
+    /// turn that waits for a person gives up its conversation, and a later one can withdraw the approval.
+    Turns,
 }
 
 impl Feature {
@@ -64,6 +67,7 @@ impl Feature {
             | Self::FractionalDurations
             | Self::Ledger
             | Self::World
+            | Self::Turns
             | Self::Placement => 5,
         }
     }

@@ -91,7 +91,8 @@ pub use command::{
     AlertChange, Approval, ChildStart, Command, Decision, Idempotency, Input, Resume, Revision, StartSession,
 };
 pub use conversation::{
-    ConversationRow, Exchange, ExchangeRow, Reply, conversation_lock, read_conversation, read_exchange,
+    ConversationRow, Exchange, ExchangeRow, Notes, Reply, conversation_lock, read_conversation,
+    read_exchange, read_notes,
 };
 pub use definition::{
     Backoff, Block, Case, Definition, Invalid, Node, NodeKind, OnFailure, Recover, Retry, SessionLimits, Wait,
@@ -127,6 +128,7 @@ pub use row::{EffectKeys, OnExceeded, Parent, PauseReason, Paused, Tree};
 pub use schedule::{Fired, Schedule, ScheduleRow, ScheduleSlot, ScheduleUpdate, SlotAction, due_schedules};
 pub use session::{
     admission::{Admission, IfLocked, Lock, LockRow, Priority, QueuedRow},
+    aside::{OpenApproval, open_approvals, unfinished_turns},
     chain::{chain, event_digest},
     correct::Corrections,
     dead_letters::old_dead_letters,

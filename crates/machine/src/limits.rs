@@ -202,6 +202,10 @@ pub const CORRECTIONS_MAX: usize = 32;
 
 /// Bytes of the name of a conversation. It is a part of the key of a lock.
 pub const CONVERSATION_NAME_BYTES_MAX: usize = 100;
+/// Bytes of the state of a conversation, of which each turn gets a copy.
+pub const CONVERSATION_STATE_BYTES_MAX: usize = 256 << 10;
+/// Default for how long a conversation is kept after its last exchange, in milliseconds: 30 days.
+pub const CONVERSATION_RETENTION_MS_DEFAULT: u64 = 30 * 24 * 3_600_000;
 
 /// Longest retry delay that a vendor can request, in milliseconds.
 pub const PAUSE_MS_MAX: u32 = 3_600_000;

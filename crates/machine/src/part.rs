@@ -64,6 +64,12 @@ impl Part {
     pub const TOOL: &'static str = "tool";
     /// The kind of the result of a child, which the leader saves.
     pub const CHILD: &'static str = "child";
+    /// The kind of the first result of a turn, which the leader saves. Its input says which exchanges are its history.
+    pub const CONVERSATION: &'static str = "conversation";
+    /// The kind of a result that becomes the state of the session's conversation.
+    pub const STATE: &'static str = "state";
+    /// The kind of the result that says what a turn adds to its conversation when it completes.
+    pub const TURN: &'static str = "turn";
 
     /// Size of its values and texts, in bytes.
     #[must_use]

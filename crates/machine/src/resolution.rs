@@ -68,7 +68,7 @@ pub enum Resolution {
     Renewed(Value),
     /// A step starts a child, and waits for it. Since feature level 4.
     Child(Box<ChildStart>),
-    /// An agent completed, and adds to the conversation of its session. Since feature level 4.
+    /// An agent completed, and adds to the conversation of its session. Since feature level 4, and for a task since 5.
     Replied(Box<crate::Reply>),
     /// A task opens a wait, and stays ready. Since feature level 4.
     Opened(Box<crate::Opening>),

@@ -1,7 +1,7 @@
 //! Named conversations.
 
 use ids::Timestamp;
-use machine::{ConversationRow, Exchange, ExchangeRow, Reply};
+use machine::{ConversationRow, Exchange, ExchangeRow, Notes, Reply};
 
 use super::{
     common::{durability, session, to_durability, to_session},
@@ -52,12 +52,15 @@ pub(super) fn encode_reply(reply: &Reply) -> storage::Reply {
         conversation: reply.conversation,
         context_from: reply.context_from,
         retention_ms: reply.retention_ms,
+        state: reply.notes.state.clone(),
+        summary: reply.notes.summary.clone(),
     }
 }
 
 pub(super) fn decode_reply(reply: storage::Reply) -> Result<Reply, Error> {
-    let storage::Reply { output, exchange, conversation, context_from, retention_ms } = reply;
-    Ok(Reply { output, exchange: decode_exchange(exchange)?, conversation, context_from, retention_ms })
+    let storage::Reply { output, exchange, conversation, context_from, retention_ms, state, summary } = reply;
+    let (exchange, notes) = (decode_exchange(exchange)?, Notes { state, summary });
+    Ok(Reply { output, exchange, conversation, context_from, retention_ms, notes })
 }
 
 fn encode_exchange(exchange: &Exchange) -> storage::Exchange {

@@ -1,4 +1,4 @@
-//! Named conversations: reading, listing and deleting them. Only the agents of their sessions add to them.
+//! Named conversations: reading, listing and deleting them. Only the turns of their sessions add to them.
 
 use std::collections::BTreeSet;
 
@@ -58,8 +58,16 @@ impl Conversations {
 
     /// A conversation.
     pub async fn get(&self, tenant: &str, name: &str) -> Result<Conversation> {
-        let (_, row) = self.find(tenant, name).await?;
-        Ok(Conversation::new(name.to_owned(), &row.ok_or_else(|| not_found(name))?))
+        let (group, row) = self.find(tenant, name).await?;
+        let (row, view) = (row.ok_or_else(|| not_found(name))?, group.latest());
+        let read =
+            |stored: Option<machine::Value>| serde_json::from_slice::<Value>(&view.content(&stored?)?).ok();
+        let notes = machine::read_notes(&view, row.id);
+        let summary = read(notes.summary).and_then(|summary| serde_json::from_value(summary).ok());
+        let conversation =
+            Conversation { state: read(notes.state), summary, ..Conversation::new(name.to_owned(), &row) };
+        view.check().map_err(errors::storage)?;
+        Ok(conversation)
     }
 
     /// A page of the exchanges of a conversation.
@@ -126,13 +134,15 @@ fn name_of(tenant: &str, conversation: &str) -> Name {
 /// Checks the name of a conversation, which is part of a URL and of the key of a lock.
 pub(crate) fn check_name(name: &str) -> std::result::Result<(), String> {
     let bytes_max = limits::CONVERSATION_NAME_BYTES_MAX;
-    if name.len() <= bytes_max && memory::check_name("conversation", name).is_ok() {
+    let is_allowed = |char: char| char != '/' && !char.is_whitespace() && !char.is_control();
+    // Clients take `.` and `..` in a URL for directories.
+    if (1..=bytes_max).contains(&name.len()) && name.chars().all(is_allowed) && !matches!(name, "." | "..") {
         return Ok(());
     }
     let found = &name[..name.floor_char_boundary(limits::NAME_BYTES_MAX)];
     Err(format!(
-        "conversation.name: expected a letter or digit, followed by letters, digits and ._-:@, at most {bytes_max} in \
-         all; found {found:?}"
+        "conversation.name: expected 1 to {bytes_max} bytes without spaces, control characters and `/`, such as an \
+         email address; found {found:?}"
     ))
 }
 
@@ -165,6 +175,10 @@ fn read_page(
             at: Text(row.at),
             prompt: text(question.get_mut("prompt")?.take())?,
             files: question.get_mut("files")?.take(),
+            tools: question
+                .get_mut("tools")
+                .and_then(|tools| serde_json::from_value(tools.take()).ok())
+                .unwrap_or_default(),
             answer: text(read(row.exchange.answer)?)?,
             tokens: row.exchange.tokens,
         });

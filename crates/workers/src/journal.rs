@@ -9,6 +9,8 @@ use prost::Message as _;
 use proto::api::{self, saved_result::Result as Saved};
 use serde_json::json;
 
+use crate::conversation::Pin;
+
 /// What a result takes in a message beside its texts, at most.
 const RESULT_BYTES: usize = 32;
 
@@ -56,6 +58,8 @@ pub struct Link {
 #[derive(Debug)]
 enum Stored {
     Output(Value),
+    /// The first result of a turn, and its history.
+    Opening(Value, Box<Pin>),
     /// With the data of the failure.
     Failure(api::TaskFailure, Option<Value>),
     /// The other fields of a person's decision as a JSON object, its value, and what was shown if that is another.
@@ -76,7 +80,10 @@ impl Link {
         let (previous, result) = match &event.data {
             EventData::ResultSaved { previous, saved: SavedResult { name, result, part } } => {
                 let stored = match result {
-                    Ok(output) => Stored::Output(output.clone()),
+                    Ok(output) => match Pin::of(part.as_deref()) {
+                        Some(pin) => Stored::Opening(output.clone(), Box::new(pin)),
+                        None => Stored::Output(output.clone()),
+                    },
                     Err(failure) => Stored::Failure(
                         api::TaskFailure {
                             permanent: failure.class != FailureClass::Transient,
@@ -163,6 +170,7 @@ pub fn read(view: &impl Read, session: SessionId, bounds: Bounds) -> Result<Page
             Stored::Decision(fields, value, shown) => {
                 fields.len() + machine::value_len(value) + shown.as_ref().map_or(0, machine::value_len)
             }
+            Stored::Opening(value, pin) => machine::value_len(value) + pin.bytes(),
             Stored::Elapsed => 0,
         };
         bytes += RESULT_BYTES + name.len() + len;
@@ -181,6 +189,9 @@ pub fn read(view: &impl Read, session: SessionId, bounds: Bounds) -> Result<Page
                 let shown = shown.as_ref().map(text).transpose()?;
                 let shown = shown.map(|shown| format!(r#""shown":{shown},"#)).unwrap_or_default();
                 (Saved::OutputJson(format!(r#"{{"value":{},{shown}{}"#, text(&value)?, &fields[1..])), None)
+            }
+            Stored::Opening(value, pin) => {
+                (Saved::OutputJson(pin.add_history(view, session, &text(&value)?)), None)
             }
             Stored::Elapsed => (Saved::Elapsed(true), None),
         };

@@ -15,6 +15,7 @@
 //! - The leader prices the model calls in a save. If they use up a budget, it takes the task away before it answers.
 //! - [`Streams`] keeps what agents and workers write, in the leader's memory.
 
+pub mod conversation;
 mod delivery;
 mod dispatch;
 #[cfg(test)]

@@ -23,11 +23,22 @@ pub struct ConversationSettings {
     pub bytes_max: u64,
 }
 
+impl Default for ConversationSettings {
+    fn default() -> Self {
+        Self {
+            context_tokens: CONTEXT_TOKENS_DEFAULT,
+            on_overflow: OnOverflow::default(),
+            retention_ms: machine::limits::CONVERSATION_RETENTION_MS_DEFAULT,
+            bytes_max: 1 << 30,
+        }
+    }
+}
+
 /// What happens when a conversation outgrows the context.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum OnOverflow {
-    /// Its older half is not sent any more.
+    /// A summary takes the place of its older half.
     #[default]
     Trim,
     /// The step fails.

@@ -18,6 +18,9 @@ pub struct Spec {
     /// What a task needs of its worker.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resources: Option<Resources>,
+    /// Set if a task takes a turn in the workflow's conversation.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub conversation: Option<crate::ConversationSettings>,
 }
 
 impl Spec {

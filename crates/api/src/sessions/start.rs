@@ -66,6 +66,11 @@ pub struct StartRequest {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("enum" = ["local", "geo"]))]
     pub durability: Option<String>,
+    /// The conversation in which a single task takes a turn: its handler gets the history and the state, and adds an
+    /// exchange. Turns run one at a time, as under a lock. Up to 100 bytes without spaces and `/`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = limits::CONVERSATION_NAME_BYTES_MAX))]
+    pub conversation: Option<String>,
     /// Sessions with the same lock key run one at a time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = limits::NAME_BYTES_MAX))]

@@ -34,6 +34,13 @@ pub(crate) enum Command {
         #[command(flatten)]
         remote: Remote,
     },
+    /// Print a conversation with its state and its summary, as JSON.
+    Get {
+        /// Name of the conversation.
+        name: String,
+        #[command(flatten)]
+        remote: Remote,
+    },
     /// Delete a conversation. Its sessions remain.
     Delete {
         /// Name of the conversation.
@@ -47,6 +54,9 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
         Command::List { remote } => list(&remote).await?,
         Command::Show { name, from, full, remote } => show(&name, from, full, &remote).await?,
+        Command::Get { name, remote } => {
+            json(&remote.client()?.call(&conversations::GET).path(&name).send().await?.json);
+        }
         Command::Delete { name, remote } => {
             remote.client()?.call(&conversations::DELETE).path(&name).send().await?;
             match remote.output {
@@ -110,6 +120,14 @@ fn show_exchange(exchange: &Exchange, full: bool) {
     line(format!("exchange {}  {}  {}", exchange.number, text(&exchange.at), text(&exchange.session)));
     show_each("file", &exchange.files, full);
     line(format!("  prompt: {}", message(&exchange.prompt)));
+    for call in &exchange.tools {
+        line(format!(
+            "  tool: {}({}) -> {}",
+            text(&call.name),
+            message(&call.arguments),
+            message(&call.result)
+        ));
+    }
     line(format!("  answer: {}", message(&exchange.answer)));
     line("");
 }

@@ -90,8 +90,11 @@ pub(crate) struct StartArgs {
     /// workflow says.
     #[arg(long, value_parser = ["local", "geo"])]
     durability: Option<String>,
+    /// The conversation in which the task of --queue takes a turn. Its handler gets the history and the state.
+    #[arg(long, value_name = "NAME", group = "locked")]
+    conversation: Option<String>,
     /// Sessions with the same lock key run one at a time.
-    #[arg(long, value_name = "KEY")]
+    #[arg(long, value_name = "KEY", group = "locked")]
     lock_key: Option<String>,
     /// How many sessions with the same lock key may run at once.
     #[arg(long, value_name = "NUMBER", requires = "lock_key")]
@@ -103,7 +106,7 @@ pub(crate) struct StartArgs {
     /// What to do while the lock is held: wait for it, refuse to start, or cancel the previous session that was started
     /// with `replace` or `replace_queued`; the latter only if that has not begun. With --delay, it debounces. `refuse`
     /// cannot be combined with a delay.
-    #[arg(long, value_parser = ["wait", "refuse", "replace", "replace_queued"], requires = "lock_key")]
+    #[arg(long, value_parser = ["wait", "refuse", "replace", "replace_queued"], requires = "locked")]
     if_locked: Option<String>,
     /// Who goes first among those that wait for a lock or a worker. Each level is worth a minute of waiting.
     #[arg(long, value_parser = ["highest", "high", "normal", "low", "lowest"])]
@@ -250,6 +253,7 @@ async fn request(args: &StartArgs, client: &Client, input: Value) -> anyhow::Res
         input,
         labels,
         durability: args.durability.clone(),
+        conversation: args.conversation.clone(),
         lock_key: args.lock_key.clone(),
         lock_limit: args.lock_limit.map(u64::from).map(WholeNumber::from),
         lock_hold_ms: args.lock_hold.map(WholeNumber::from),

@@ -106,7 +106,8 @@ async fn a_conversation_that_outgrows_the_context_loses_its_older_half_or_fails(
     let halved = say(&api, &workflow, "ann", "small").await;
     assert_eq!(halved["output"], "f g small", "{halved}");
     assert_eq!(calls(&halved).await["models"][0]["error"]["code"], "context_exceeded");
-    assert_eq!(say(&api, &workflow, "ann", "h").await["output"], "f g small h");
+    let summarized = say(&api, &workflow, "ann", "h").await["output"].to_string();
+    assert!(summarized.starts_with("\"[Summary") && summarized.ends_with("f g small h\""), "{summarized}");
     let conversation = api.get("/v1/conversations/ann").await.unwrap();
     assert_eq!((&conversation["exchanges"], &conversation["context_from"]), (&json!(9), &json!(6)));
 
@@ -216,7 +217,7 @@ async fn only_the_tenants_own_starts_belong_to_a_conversation() {
     assert_eq!(fork["error"]["code"], "no_conversation");
     for (user, lock_key, expected) in [
         ("a/b", None, "conversation.name: expected"),
-        ("", None, "conversation.name: expected a letter"),
+        ("", None, "conversation.name: expected 1 to 100"),
         ("ann", Some("k"), "lock_key"),
     ] {
         let body =

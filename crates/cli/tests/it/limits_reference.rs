@@ -217,6 +217,7 @@ fn agents() -> Vec<Row> {
         row("a node's cache of such conversations", "128 MiB"),
         row("tool result that the model sees; a longer one is cut", "64 KiB"),
         row("name of a conversation", size(limits::CONVERSATION_NAME_BYTES_MAX)),
+        row("state of a conversation", size(limits::CONVERSATION_STATE_BYTES_MAX)),
         row("named conversation", "1 GiB by default, of which a model is sent 2,000,000 tokens and 64 MiB"),
         row("transcript of a call; a larger one is left out", "60 MiB, with 1 MiB of reasoning"),
         row("`http` step", "a URL of 32 KiB, 5 redirects"),

@@ -152,7 +152,7 @@ async fn send(
         (&job.context.services.router, take(&mut chat.request), chat.reuse.as_ref());
     match &mut chat.conversation {
         Some(conversation) => {
-            let asking = conversation.ask(router, (&agent.role, request), caller, reuse);
+            let asking = conversation.ask(job, (&agent.role, request), caller, reuse);
             permit.released(Box::pin(asking).as_mut()).await
         }
         None => permit.released(pin!(router.ask(&agent.role, request, caller, reuse))).await,

@@ -3,32 +3,32 @@
 //! The context begins at the same exchange for as long as it fits, and then loses its older half. Vendors cache the
 //! beginning of a request, so a context that moved with every message would be paid in full each time.
 
-use std::{collections::VecDeque, time::Duration};
+use std::{collections::VecDeque, mem::take, time::Duration};
 
 use bytes::Bytes;
 use machine::{
-    ConversationRow, Exchange, Failure, FailureClass, Read, Reply, Report, Resolution, SessionRow, limits,
-    read_conversation, read_exchange,
+    ConversationRow, Exchange, Failure, FailureClass, Feature, Notes, Read, Reply, Report, Resolution,
+    SessionRow, limits, read_conversation,
 };
 use offload::offload;
-use providers::{Answer, Caller, Content, Message, Request, Reuse, Role, Router, parse_files};
+use providers::{Answer, Caller, Content, Message, Request, Reuse, Role, Turn, parse_files};
 use serde_json::{Value, json};
+use workers::conversation::{Question, Summary, UsedTool, Window, late_note, tokens};
 use workflow::{ConversationSettings, OnOverflow};
 
+use super::withdrawal::Withdrawals;
 use crate::{
     job::Job,
     outcome::{check_value_len, permanent},
+    waiting_turns::WaitingTurns,
 };
 
 const CONTEXT_EXCEEDED: &str = "context_exceeded";
-/// Bytes of text per token.
-const TOKEN_BYTES: usize = 4;
-/// Tokens that vendors add to an exchange, for its roles.
-const EXCHANGE_TOKENS: u64 = 8;
 /// Maximum size of the exchanges in a context, in bytes. A picture has few tokens, however large it is.
 const CONTEXT_BYTES_MAX: u64 = limits::LARGE_VALUE_BYTES_MAX as u64;
 
 /// The conversation as one attempt sees it.
+#[derive(Default)]
 pub(super) struct Conversation {
     name: String,
     settings: ConversationSettings,
@@ -41,6 +41,16 @@ pub(super) struct Conversation {
     question: Bytes,
     /// The size of a text with as many tokens.
     question_billed: usize,
+    /// Whether the shard has [`Feature::Turns`], without which the following stay empty.
+    has_turns: bool,
+    summary: Summary,
+    /// The summary that a model has written after the answer.
+    new_summary: Option<String>,
+    /// Says that later messages were answered first.
+    late_note: String,
+    withdrawals: Withdrawals,
+    /// The calls that have led to the answer.
+    tools: Vec<UsedTool>,
 }
 
 /// Adds the earlier exchanges to a request, whose files have the JSON `files`. `None` if it is no longer needed.
@@ -66,8 +76,21 @@ pub(super) fn join(
             Ok(found) => found,
             Err(failure) => return Ok(Err(failure)),
         };
-        let mut conversation =
-            Box::new(Conversation { name, settings, row, sent: VecDeque::new(), question, question_billed });
+        let has_turns = rows.view.shard().has(Feature::Turns);
+        let mut conversation = Box::new(Conversation {
+            name,
+            settings,
+            row,
+            question,
+            question_billed,
+            has_turns,
+            ..Default::default()
+        });
+        if has_turns {
+            conversation.late_note = late_note(rows.view, &row, (job.work.session, rows.session));
+            conversation.withdrawals =
+                Withdrawals::offer(&WaitingTurns::read(rows.view, rows.session), request);
+        }
         let bytes = usize::try_from(row.bytes).unwrap_or(usize::MAX);
         let added = offload(bytes, || conversation.add_context(rows.view, request, |len| job.hold(len)));
         Ok(added.map(|has_room| has_room.then_some(conversation)))
@@ -107,6 +130,12 @@ impl Conversation {
         if !hold(bytes + self.question.len()) {
             return Ok(false);
         }
+        if self.has_turns {
+            let first = self.row.exchanges + 1 - context.len() as u64;
+            self.summary = Summary::read(view, &self.row, first, self.settings.context_tokens);
+            let content = self.summary.message().map(|text| vec![Content::Text(text)]);
+            request.messages.extend(content.map(|content| Message { role: Role::User, content }));
+        }
         for exchange in context.iter().rev() {
             let texts = view.content(&exchange.question).zip(view.content(&exchange.answer));
             let (question, answer) = texts.ok_or_else(|| self.deleted())?;
@@ -121,32 +150,20 @@ impl Conversation {
         Ok(true)
     }
 
-    /// The exchanges that the model is sent, newest first. Reads at most one more than fit into the context.
+    /// The exchanges that the model is sent, newest first.
     fn context(&self, view: &impl Read) -> Result<Vec<Exchange>, Failure> {
         let tokens_max = self.settings.context_tokens;
-        let (mut exchanges, mut tokens, mut bytes, mut in_half) = (Vec::new(), 0, 0, 0_usize);
-        for number in (self.row.context_from.max(1)..=self.row.exchanges).rev() {
-            let exchange = read_exchange(view, self.row.id, number).ok_or_else(|| self.deleted())?.exchange;
-            (tokens, bytes) = (tokens + exchange.tokens, bytes + exchange.bytes());
-            if tokens > tokens_max || bytes > CONTEXT_BYTES_MAX {
-                if self.settings.on_overflow == OnOverflow::Fail {
-                    let message = format!(
-                        "conversation {:?} has more than {tokens_max} tokens or {CONTEXT_BYTES_MAX} bytes: delete it, \
-                         raise `context_tokens`, or set `on_overflow: trim`",
-                        self.name
-                    );
-                    return Err(permanent(CONTEXT_EXCEEDED, message));
-                }
-                // The user probably refers to the last one.
-                exchanges.truncate(in_half.max(1));
-                break;
-            }
-            exchanges.push(exchange);
-            if tokens <= tokens_max / 2 && bytes <= CONTEXT_BYTES_MAX / 2 {
-                in_half = exchanges.len();
-            }
+        let window =
+            Window::read(view, &self.row, tokens_max, CONTEXT_BYTES_MAX).ok_or_else(|| self.deleted())?;
+        if window.is_trimmed && self.settings.on_overflow == OnOverflow::Fail {
+            let message = format!(
+                "conversation {:?} has more than {tokens_max} tokens or {CONTEXT_BYTES_MAX} bytes: delete it, raise \
+                 `context_tokens`, or set `on_overflow: trim`",
+                self.name
+            );
+            return Err(permanent(CONTEXT_EXCEEDED, message));
         }
-        Ok(exchanges)
+        Ok(window.exchanges)
     }
 
     /// The rows are read one by one, so a deletion can come between them. The next attempt begins anew.
@@ -160,33 +177,68 @@ impl Conversation {
         self.row.exchanges + 1 - self.sent.len() as u64
     }
 
-    /// Asks the models of a role. While they find the request too long, asks again with half of the exchanges.
+    /// Asks the models of a role. While they find the request too long, asks again with half of the exchanges. If they
+    /// withdraw an approval, does that and asks again.
     pub(super) async fn ask(
         &mut self,
-        router: &Router,
+        job: &Job,
         (role, mut request): (&str, Request),
         mut caller: Caller<'_>,
         reuse: Option<&Reuse>,
     ) -> Answer {
-        let (mut refused, mut was_asked) = (Report::default(), false);
+        let (mut earlier, mut was_asked) = (Report::default(), false);
         loop {
-            let mut answer = router.ask(role, request.clone(), caller, reuse).await;
+            let mut answer = job.context.services.router.ask(role, request.clone(), caller, reuse).await;
             let (report, left_out) = (&mut answer.report, self.left_out());
             report.calls.iter_mut().for_each(|call| call.adjustments.extend(left_out.clone()));
             let took = Duration::from_millis(report.calls.iter().map(|call| call.latency_ms).sum());
-            refused.calls.append(&mut report.calls);
-            report.calls = refused.calls;
-            report.usage += refused.usage;
-            report.token_details += refused.token_details;
-            answer.asked |= was_asked;
-            let is_too_long = answer.result.as_ref().is_err_and(|failure| failure.code == CONTEXT_EXCEEDED);
-            if !is_too_long || self.settings.on_overflow == OnOverflow::Fail || self.sent.is_empty() {
-                return answer;
-            }
-            self.halve(&mut request);
             caller.timeout = caller.timeout.map(|left| left.saturating_sub(took));
-            (refused, was_asked) = (answer.report, answer.asked);
+            add_report(report, 0, earlier);
+            answer.asked |= was_asked;
+            let may_halve = self.settings.on_overflow == OnOverflow::Trim && !self.sent.is_empty();
+            match answer.result.as_ref().map(|completion| completion.tool_calls.as_ref()) {
+                Err(failure) if failure.code == CONTEXT_EXCEEDED && may_halve => self.halve(&mut request),
+                Ok(Some(turn)) if self.withdrawals.are_in(turn) => {
+                    Box::pin(self.withdrawals.carry_out(job, turn, &mut request)).await;
+                }
+                Ok(None) if self.has_turns => {
+                    self.tools = used_tools(take(&mut request.turns), self.settings.context_tokens);
+                    Box::pin(self.summarize(
+                        job,
+                        (role, &request.idempotency_key),
+                        caller,
+                        &mut answer.report,
+                    ))
+                    .await;
+                    return answer;
+                }
+                _ => return answer,
+            }
+            (earlier, was_asked) = (answer.report, answer.asked);
         }
+    }
+
+    /// Has the summary written anew if exchanges were trimmed. That comes after the answer, because every turn of an
+    /// agent with tools would repeat it. If it fails, the excerpts stay.
+    async fn summarize(
+        &mut self,
+        job: &Job,
+        (role, key): (&str, &str),
+        caller: Caller<'_>,
+        report: &mut Report,
+    ) {
+        let Some(prompt) = self.summary.prompt() else { return };
+        let request = Request { prompt, idempotency_key: format!("{key}/s"), ..Request::default() };
+        let router = &job.context.services.router;
+        let mut answer = router.ask(role, request, Caller { on_delta: None, ..caller }, None).await;
+        for call in &mut answer.report.calls {
+            call.adjustments.push("this call summarizes the exchanges that are left out".to_owned());
+        }
+        // Readers take the last call for the one that has answered.
+        let place = report.calls.len().saturating_sub(1);
+        add_report(report, place, answer.report);
+        self.new_summary =
+            answer.result.ok().map(|completion| completion.text).filter(|text| !text.trim().is_empty());
     }
 
     /// Removes the oldest exchanges until half of the tokens are left. The last one goes only when it is alone.
@@ -202,7 +254,17 @@ impl Conversation {
                 break;
             }
         }
-        request.messages.drain(start..start + 2 * (count - self.sent.len()));
+        let removed = request.messages.drain(start..start + 2 * (count - self.sent.len()));
+        let mut texts = removed.map(|message| {
+            let texts = message.content.into_iter().filter_map(|content| match content {
+                Content::Text(text) => Some(text),
+                Content::File(_) => None,
+            });
+            texts.collect::<Vec<_>>().join("\n")
+        });
+        while let Some((question, answer)) = texts.next().zip(texts.next()) {
+            self.summary.add(&question, &answer);
+        }
     }
 
     /// A sentence for the report, if the request lacks any exchange.
@@ -220,28 +282,57 @@ impl Conversation {
     pub(super) fn reply(&self, resolution: Resolution, text: &str) -> Resolution {
         let Resolution::Completed(output) = resolution else { return resolution };
         let answer = offload(text.len(), || json!(text).to_string()).into();
-        let tokens = EXCHANGE_TOKENS + (self.question_billed + text.len()).div_ceil(TOKEN_BYTES) as u64;
+        let tokens =
+            tokens(self.question_billed + text.len() + self.tools.iter().map(UsedTool::bytes).sum::<usize>());
+        let summary = self
+            .summary
+            .is_outdated()
+            .then(|| self.new_summary.clone().unwrap_or_else(|| self.summary.text()));
         Resolution::Replied(Box::new(Reply {
             output,
-            exchange: Exchange { question: self.question.clone(), answer, tokens },
+            exchange: Exchange { question: self.stored_question(), answer, tokens },
             conversation: self.row.id,
             context_from: self.first(),
             retention_ms: self.settings.retention_ms,
+            notes: Notes { state: None, summary: summary.as_deref().map(Summary::to_store) },
         }))
     }
+
+    /// The user's message, with what has happened since.
+    fn stored_question(&self) -> Bytes {
+        if self.tools.is_empty() && self.late_note.is_empty() {
+            return self.question.clone();
+        }
+        let more = format!(r#","tools":{},"note":{}}}"#, json!(self.tools), json!(self.late_note));
+        let open = self.question.strip_suffix(b"}").unwrap_or_default();
+        offload(open.len(), || [open, more.as_bytes()].concat()).into()
+    }
+}
+
+/// Inserts the calls of another report at this place, and adds what they have used.
+fn add_report(report: &mut Report, place: usize, other: Report) {
+    drop(report.calls.splice(place..place, other.calls));
+    report.usage += other.usage;
+    report.token_details += other.token_details;
+}
+
+fn used_tools(turns: Vec<Turn>, context_tokens: u64) -> Vec<UsedTool> {
+    let calls = turns.into_iter().flat_map(|turn| turn.calls.into_iter().zip(turn.results));
+    let mut tools: Vec<_> = calls
+        .map(|(call, result)| UsedTool { name: call.tool, arguments: call.arguments, result: result.text })
+        .collect();
+    UsedTool::fit(&mut tools, context_tokens);
+    tools
 }
 
 /// The messages of a stored exchange. The user's has the parts that it had when it was new, in the same order.
 fn messages(question: &[u8], answer: &[u8]) -> Result<[Message; 2], String> {
-    let mut question: Value = serde_json::from_slice(question).map_err(|error| error.to_string())?;
-    let mut field = |name: &str| question.get_mut(name).map(Value::take).unwrap_or_default();
-    let mut content = parse_files(field("files")).map_err(|error| error.to_string())?;
-    if let Value::String(prompt) = field("prompt")
-        && !prompt.trim().is_empty()
-    {
-        content.push(Content::Text(prompt));
-    }
+    let mut question: Question = serde_json::from_slice(question).map_err(|error| error.to_string())?;
+    let mut content = parse_files(question.files.take()).map_err(|error| error.to_string())?;
+    content.extend(Some(question.text()).filter(|text| !text.is_empty()).map(Content::Text));
     let answer: String = serde_json::from_slice(answer).map_err(|error| error.to_string())?;
+    // A handler may return an empty text, which vendors refuse.
+    let answer = if answer.trim().is_empty() { "[no answer]".to_owned() } else { answer };
     Ok([
         Message { role: Role::User, content },
         Message { role: Role::Assistant, content: vec![Content::Text(answer)] },
@@ -274,9 +365,7 @@ mod tests {
                 bytes_max: 1,
             },
             row: ConversationRow { id: 1, exchanges, context_from: from, ..ConversationRow::default() },
-            sent: VecDeque::new(),
-            question: Bytes::new(),
-            question_billed: 0,
+            ..Conversation::default()
         };
         let mut request = Request::default();
         conversation.add_context(&tables, &mut request, |_| true).unwrap();

@@ -22,6 +22,7 @@ mod reserve;
 mod resolve;
 mod transcript;
 mod validation;
+mod withdrawal;
 
 use ids::TraceContext;
 use machine::Failure;

@@ -6,6 +6,7 @@ mod child;
 mod control;
 mod memory;
 pub(crate) mod task;
+mod turn;
 mod value;
 mod waits;
 
@@ -51,6 +52,8 @@ struct TaskInfo {
     /// What earlier workers have saved.
     journal: Journal,
     rank: Rank,
+    /// Set if it has yet to begin its turn in a conversation.
+    turn: Option<workflow::ConversationSettings>,
 }
 
 /// Does the leader's part of the step, and returns what is left to do.
@@ -81,7 +84,8 @@ fn step_info(job: &Job) -> Result<Option<StepInfo>, Failure> {
             };
             let journal = rows.values.journal(rows.row.detail)?;
             let idempotency_key = rows.values.task_key(rows.session, step, journal.renewal.as_ref())?;
-            Ok::<_, values::Error>(TaskInfo { tenant, path, idempotency_key, journal, rank })
+            let turn = spec.as_ref().ok().and_then(|spec| turn::to_begin(rows, spec));
+            Ok::<_, values::Error>(TaskInfo { tenant, path, idempotency_key, journal, turn, rank })
         };
         Ok(StepInfo {
             stored: text.and_then(|text| rows.values.stored(step.scope, text)),
@@ -136,6 +140,12 @@ async fn plan_with(job: &Job, info: StepInfo, permit: &mut Permit<'_>) -> Result
                 && let Some(plan) = task::reuse_call(job)?
             {
                 return Ok(plan);
+            }
+            let mut task = task;
+            if let Some(settings) = task.as_ref().and_then(|task| task.turn) {
+                Box::pin(turn::begin(job, settings)).await?;
+                // Without its first result, the rows could not be read, or the work is no longer needed.
+                task = step_info(job)?.and_then(|info| info.task).filter(|task| task.turn.is_none());
             }
             let renewal = task.as_ref().and_then(|task| task.journal.renewal.as_ref());
             let stored = renewal.map(|(_, input)| input.clone()).or(stored);

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use ids::{ScopeId, Timestamp, TraceContext};
 use machine::{Failure, FailureClass, Node, NodeKind, Read as _, ScopeKind, ScopeRow, Work};
 use workers::{
-    Assignment, Ended, Lease, OfferResult, QueueKey, Rank, Slot, TaskId, TaskResult, resolution, short_text,
-    until_durable,
+    Assignment, Ended, Lease, OfferResult, QueueKey, Rank, Slot, TaskId, TaskResult,
+    conversation::add_exchange, resolution, short_text, until_durable,
 };
 use workflow::{Resources, Spec, Task};
 
@@ -50,7 +50,7 @@ pub(super) fn assignment(
     resources: Option<Resources>,
 ) -> Result<Option<(Box<Assignment>, Rank)>, Failure> {
     check_value_len("the input", input.len())?;
-    let (NodeKind::Task { queue }, Some(TaskInfo { tenant, path, idempotency_key, journal, rank })) =
+    let (NodeKind::Task { queue }, Some(TaskInfo { tenant, path, idempotency_key, journal, rank, .. })) =
         (&node.kind, task)
     else {
         return Ok(None);
@@ -113,7 +113,13 @@ pub(crate) async fn await_outcome(job: &Job, mut lease: Lease, started_at: Times
     match ended {
         Ok(Ended::Finished(delivery)) => {
             let accepted = match (resolution(&delivery.result), &delivery.result) {
-                (Some(resolution), _) => job.propose(started_at, resolution, None).await,
+                (Some(resolution), _) => {
+                    match add_exchange(&job.context.group, job.work.session, job.work.step, resolution) {
+                        Some(resolution) => job.propose(started_at, resolution, None).await,
+                        // The result is delivered again, and then needs no job.
+                        None => None,
+                    }
+                }
                 (None, TaskResult::WaitsForAny(any)) => {
                     Box::pin(waits::wait_for_any(job, started_at, &any.waits)).await
                 }

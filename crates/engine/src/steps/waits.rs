@@ -211,7 +211,7 @@ pub(super) async fn save_children(job: &Job, ended: Vec<EndedChild>) -> Result<(
     save(job, now, results).await
 }
 
-async fn save(job: &Job, started_at: Timestamp, results: Vec<SavedResult>) -> Result<(), Failure> {
+pub(super) async fn save(job: &Job, started_at: Timestamp, results: Vec<SavedResult>) -> Result<(), Failure> {
     let count = |rows: &StepRows<'_>| match rows.row.detail {
         StepDetail::Saved { results, .. } => Ok(results),
         _ => Ok(0),

@@ -56,6 +56,7 @@ pub(super) fn parse_start(
     })?;
     let number = |number: u64| Some(number).filter(|number| *number > 0);
     let begin = BeginFields {
+        conversation: request.conversation,
         lock_key: optional(request.lock_key),
         lock_limit: number(request.lock_limit.into()),
         lock_hold_ms: number(request.lock_hold_ms.into()),

@@ -127,6 +127,7 @@ fn parse_start(caller: &Principal, headers: &HeaderMap, body: Body) -> Result<St
         .ok_or_else(|| ApiError::invalid("body: expected exactly one of `workflow` and `queue`"))?;
     let number = |name: &str, number: Option<WholeNumber>| number.map(|number| number.read(name)).transpose();
     let begin = BeginFields {
+        conversation: body.conversation,
         lock_key: body.lock_key,
         lock_limit: number("lock_limit", body.lock_limit)?,
         lock_hold_ms: number("lock_hold_ms", body.lock_hold_ms)?,

@@ -44,8 +44,10 @@ impl Resolution {
                 wait.value.iter_mut().chain(child.as_mut().map(|child| &mut child.input)).collect()
             }
             Self::Replied(reply) => {
-                let Reply { output, exchange, .. } = &mut **reply;
-                vec![output, &mut exchange.question, &mut exchange.answer]
+                let Reply { output, exchange, notes, .. } = &mut **reply;
+                let mut values = vec![output, &mut exchange.question, &mut exchange.answer];
+                values.extend(notes.state.iter_mut().chain(&mut notes.summary));
+                values
             }
             Self::Items(items) => items.iter_mut().collect(),
             Self::Saved { results, .. } => {
@@ -91,7 +93,7 @@ impl Command {
             Self::ResolveStep(resolve) => {
                 let transcript = resolve.report.as_ref().and_then(|report| report.transcript.as_ref());
                 let exchange = match &resolve.resolution {
-                    Resolution::Replied(reply) => Some([&reply.exchange.question, &reply.exchange.answer]),
+                    Resolution::Replied(reply) => Some(reply.conversation_values()),
                     _ => None,
                 };
                 resolve

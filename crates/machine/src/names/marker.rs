@@ -99,7 +99,10 @@ fn exists(tables: &impl Read, Name { kind, tenant, text }: &Name) -> bool {
         NameKind::Lock => {
             let conversation = text.strip_prefix(conversation_lock("").as_str());
             has(Key::Lock(tenant.clone(), text.clone()))
-                || conversation.is_some_and(|name| has(Key::Conversation(tenant.clone(), name.into())))
+                || conversation.is_some_and(|name| {
+                    has(Key::Conversation(tenant.clone(), name.into()))
+                        || !crate::unfinished_turns(tables, tenant, name, 1).is_empty()
+                })
         }
         NameKind::Namespace => has(Key::NamespaceName(tenant.clone(), text.clone())),
         NameKind::StartKey => has(Key::Idempotency(tenant.clone(), String::new(), text.clone())),

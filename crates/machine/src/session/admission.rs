@@ -135,7 +135,7 @@ pub struct LockRow {
     pub replaceable: Option<SessionId>,
 }
 
-/// A session that has not begun.
+/// A session that has not begun, or a turn that has given up its conversation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct QueuedRow {
     /// When it may begin, or ask for its lock. Set while that time has not come.
@@ -210,6 +210,18 @@ pub(crate) fn pass_on<T: Tables>(
         let queued = QueuedRow { timer: Some(now), ..update.queued().unwrap_or_default() };
         update.tables.put(Key::Queued(session), Row::Queued(queued));
         update.set_timer(now, TimerKind::Start);
+    }
+}
+
+/// Like [`pass_on`], for the tenant and the lock that [`Update::close`] has returned, if any.
+pub(crate) fn pass_on_freed<T: Tables>(
+    tables: &mut T,
+    now: Timestamp,
+    freed: Option<(String, String)>,
+    effects: &mut Vec<Effect>,
+) {
+    if let Some((tenant, lock)) = freed {
+        pass_on(tables, now, (&tenant, &lock), effects);
     }
 }
 
@@ -322,7 +334,7 @@ impl<T: Tables> Update<'_, T> {
         self.row.next_scope.0 > 0
     }
 
-    fn queued(&self) -> Option<QueuedRow> {
+    pub(super) fn queued(&self) -> Option<QueuedRow> {
         match self.tables.get(&Key::Queued(self.id)) {
             Some(Row::Queued(row)) => Some(row),
             _ => None,
@@ -342,12 +354,7 @@ impl<T: Tables> Update<'_, T> {
             return true;
         }
         let place = since.plus_millis(priority.handicap_ms());
-        let queued = QueuedRow { timer: None, place: Some(place) };
-        self.tables.put(Key::Queued(id), Row::Queued(queued));
-        if let Some(key) = self.place_key(place) {
-            self.tables.expect_none(&key);
-            self.tables.put(key, Row::Present);
-        }
+        self.put_place(place);
         self.update_lock(|row| {
             let first = if row.waiting == 0 { place } else { row.first.min(place) };
             *row = LockRow { limit, waiting: row.waiting + 1, first, ..*row };
@@ -355,7 +362,15 @@ impl<T: Tables> Update<'_, T> {
         false
     }
 
-    /// Lets the session begin that is next in line.
+    pub(super) fn put_place(&mut self, place: Timestamp) {
+        self.tables.put(Key::Queued(self.id), Row::Queued(QueuedRow { timer: None, place: Some(place) }));
+        if let Some(key) = self.place_key(place) {
+            self.tables.expect_none(&key);
+            self.tables.put(key, Row::Present);
+        }
+    }
+
+    /// Lets the session that is next in line begin, or go on.
     fn take_turn(&mut self) {
         let (id, place) = (self.id, self.leave_queue());
         self.update_lock(|row| {
@@ -363,7 +378,7 @@ impl<T: Tables> Update<'_, T> {
             let first = place.unwrap_or(row.first);
             *row = LockRow { holders: row.holders + 1, waiting: row.waiting - 1, holder: id, first, ..*row };
         });
-        self.begin_queued();
+        if self.has_begun() { self.dispatch_held() } else { self.begin_queued() }
     }
 
     fn place_key(&self, place: Timestamp) -> Option<Key> {
@@ -371,7 +386,7 @@ impl<T: Tables> Update<'_, T> {
         Some(Key::LockPlace(self.row.tenant.clone(), lock.key.clone(), place, self.id))
     }
 
-    fn update_lock(&mut self, change: impl FnOnce(&mut LockRow)) {
+    pub(super) fn update_lock(&mut self, change: impl FnOnce(&mut LockRow)) {
         if let Some(lock) = &self.row.admission.lock {
             change_lock(self.tables, &self.row.tenant, &lock.key, change);
         }
@@ -398,7 +413,7 @@ impl<T: Tables> Update<'_, T> {
     /// Gives up the session's lock, or its place among those that wait.
     pub(crate) fn leave(&mut self) {
         self.update_replaceable(|latest, id| latest.filter(|latest| *latest != id));
-        if self.has_begun() {
+        if self.has_begun() && self.place_aside().is_none() {
             let hold_ms = self.row.admission.lock.as_ref().map_or(0, |lock| lock.hold_ms);
             let until = self.row.began_at().plus_millis(hold_ms);
             // An imported session may have begun later than now, by this shard's clock.
@@ -407,13 +422,13 @@ impl<T: Tables> Update<'_, T> {
             } else {
                 self.update_lock(|row| row.holders -= 1);
             }
-        } else if self.leave_queue().is_some() {
+        } else if self.leave_queue().is_some_and(|place| place != QueuedRow::ASIDE) {
             self.update_lock(|row| row.waiting -= 1);
         }
     }
 
     /// Removes what makes the session wait. Returns the place that it had among those that wait for its lock.
-    fn leave_queue(&mut self) -> Option<Timestamp> {
+    pub(super) fn leave_queue(&mut self) -> Option<Timestamp> {
         let queued = self.queued()?;
         self.tables.delete(&Key::Queued(self.id));
         if let Some(at) = queued.timer {

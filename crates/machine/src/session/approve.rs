@@ -5,8 +5,8 @@ use alloc::{boxed::Box, string::String, vec::Vec};
 use ids::{Seq, SessionId, StepId, Timestamp};
 
 use crate::{
-    Approval, ApprovalRule, Approver, Decision, Effect, EventData, Failure, FailureClass, Key, NodeKind,
-    Outcome, OutputRef, Pause, Refusal, StepDetail, StepStatus, Tables, Wait,
+    Approval, ApprovalRule, Approver, Decision, Effect, EventData, Failure, FailureClass, Feature, Key,
+    NodeKind, Outcome, OutputRef, Pause, Refusal, StepDetail, StepStatus, Tables, Wait,
     apply::{Result, check_len, check_value},
     approvers, limits,
     session::update::Update,
@@ -50,7 +50,9 @@ pub(crate) fn approve<T: Tables>(
     };
     let Some(mut row) = update.step(step) else { return Err(Refusal::NotAwaitingApproval { waiting: 0 }) };
 
-    if let Some(rule) = update.definition.approval_rule(step).cloned() {
+    if approval.is_withdrawal() && update.tables.shard().has(Feature::Turns) {
+        row.detail = StepDetail::None;
+    } else if let Some(rule) = update.definition.approval_rule(step).cloned() {
         // A proposer that names no step has not checked its rule.
         let approver = fitting(&rule, approval).filter(|_| is_named).ok_or(Refusal::WrongResolution)?;
         if approval.decision == Decision::Approve {

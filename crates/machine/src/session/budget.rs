@@ -112,6 +112,11 @@ impl<T: Tables> Update<'_, T> {
     /// Gives out the work that was held back.
     pub(crate) fn release(&mut self) {
         self.row.tree_mut().holds = false;
+        self.dispatch_held();
+    }
+
+    /// Dispatches the ready steps that have no work under way. What still holds them back does so again.
+    pub(crate) fn dispatch_held(&mut self) {
         for step in self.idle_steps() {
             let Some(row) = self.step(step).filter(|row| row.status == StepStatus::Ready) else { continue };
             self.row.active -= 1; // `dispatch_step` counts it again.

@@ -7,6 +7,7 @@
 
 pub(crate) mod admission;
 pub(crate) mod approve;
+pub(crate) mod aside;
 pub(crate) mod budget;
 pub(crate) mod cancel;
 pub(crate) mod chain;

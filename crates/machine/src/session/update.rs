@@ -8,7 +8,7 @@ use crate::{
     Definition, Effect, Event, EventData, Failure, FailureClass, Key, Node, NodeKind, Observation,
     ObservedSession, OpenWait, OutputRef, PendingRow, Refusal, Row, SessionError, SessionRow, SessionStatus,
     SessionUsage, StepDetail, StepRow, StepStatus, Tables, TimerKind, Value, Wait, Work, event_digest,
-    ledger::account, session::admission::pass_on, sketch, tally,
+    ledger::account, session::admission::pass_on_freed, sketch, tally,
 };
 
 /// Changes to one session. Only [`Update::finish`] writes the session's own row, so every refusal must come
@@ -78,9 +78,8 @@ impl<'a, T: Tables> Update<'a, T> {
     /// that wait for it.
     pub(crate) fn finish(self) {
         let now = self.now;
-        if let (tables, effects, Some((tenant, lock))) = self.close() {
-            pass_on(tables, now, (&tenant, &lock), effects);
-        }
+        let (tables, effects, freed) = self.close();
+        pass_on_freed(tables, now, freed, effects);
     }
 
     /// Like [`Update::finish`], but returns the tenant and the key of a lock that may be free now.
@@ -102,7 +101,8 @@ impl<'a, T: Tables> Update<'a, T> {
             next: self.row.next_seq,
             ended: self.row.status.is_ended(),
         });
-        let has_left = self.row.status.is_ended() || self.row.status == SessionStatus::Queued;
+        let has_left =
+            self.row.status.is_ended() || self.row.status == SessionStatus::Queued || self.step_aside();
         let lock = self.row.admission.lock.as_ref().filter(|_| has_left);
         let lock = lock.map(|lock| (self.row.tenant.clone(), lock.key.clone()));
         tally::put(self.tables, Key::Session(self.id), Row::Session(Arc::new(self.row)));
@@ -216,7 +216,7 @@ impl<'a, T: Tables> Update<'a, T> {
         let external = matches!(self.definition.node(step.node).kind, NodeKind::Task { .. });
         let (attempt, dispatch) = (row.attempt, row.dispatch);
         // Asking the leader about a child that exists is no new work.
-        let work = row.detail.child().is_some() || !self.holds_back();
+        let work = row.detail.child().is_some() || !(self.awaits_conversation() || self.holds_back());
         let pending = PendingRow { attempt, dispatch, work, external };
         self.tables.put(Key::Pending(self.id, step), Row::Pending(pending));
         self.row.active += 1;

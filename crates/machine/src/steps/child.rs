@@ -15,6 +15,7 @@ use crate::{
     chunk::holding::check_room,
     limits,
     session::{
+        admission::pass_on_freed,
         retry::{Change, restart},
         start,
         update::Update,
@@ -114,9 +115,9 @@ impl<T: Tables> Update<'_, T> {
             self.notify(child.session);
         }
         let (now, parent) = (self.now, Parent { session: self.id, step });
-        // The parent has not ended, so it leaves no lock.
-        let (tables, effects, _) = self.close();
+        let (tables, effects, freed) = self.close();
         create(tables, now, (parent, &start), child.branch, effects);
+        pass_on_freed(tables, now, freed, effects);
         Ok(Outcome::Done)
     }
 
@@ -126,7 +127,8 @@ impl<T: Tables> Update<'_, T> {
         self.await_child(step, row, (id, &child.workflow), true);
         self.notify(id);
         let now = self.now;
-        let (tables, effects, _) = self.close();
+        let (tables, effects, freed) = self.close();
+        pass_on_freed(tables, now, freed, effects);
         if matches!(child.status, SessionStatus::Failed | SessionStatus::Canceled) {
             // If the child cannot go on, the notice fails the step.
             let _ = Update::load_any(tables, now, id, effects).and_then(|child| restart(child, Change::None));

@@ -57,7 +57,9 @@ pub(crate) fn accepts(node: &Node, row: &StepRow, resolution: &Resolution) -> bo
     match resolution {
         Resolution::Failed { .. } => return true,
         Resolution::Skipped => return node.conditional && is_first,
-        Resolution::Replied(_) => return matches!(node.kind, NodeKind::Work | NodeKind::Agent { .. }),
+        Resolution::Replied(_) => {
+            return matches!(node.kind, NodeKind::Work | NodeKind::Agent { .. } | NodeKind::Task { .. });
+        }
         _ => {}
     }
     let enters = matches!(resolution, Resolution::Entered) && node.conditional && is_first;

@@ -55,6 +55,7 @@ pub(crate) fn check_results(
         if let Ok(output) = &saved.result {
             check_value("result", output)?;
         }
+        saved.state().map_or(Ok(()), crate::conversation::check_state)?;
         let Some(part) = &saved.part else { continue };
         for value in part.input.iter().chain(&part.failure_data) {
             check_len("details of a part", value.len(), limits::PART_DETAIL_BYTES_MAX)?;
@@ -106,6 +107,9 @@ impl<T: Tables> Update<'_, T> {
             }
             let event = self.event(Some(step), EventData::ResultSaved { previous, saved: stored });
             self.count_bytes(size_without_output(result));
+            if let Some(state) = result.state() {
+                self.save_state(state);
+            }
             add_result(&mut row, size(result), event);
             let is_for = |wait: &&mut OpenWait| wait.child().is_some() && wait.name == result.name;
             if let Some(wait) = row.waits.iter_mut().find(is_for) {

@@ -19,6 +19,7 @@ use crate::{
     apply::{Result, check_len},
     limits,
     session::{
+        admission::pass_on_freed,
         retry::{Change, restart},
         update::Update,
     },
@@ -99,7 +100,8 @@ impl<T: Tables> Update<'_, T> {
             return self.finish();
         }
         let now = self.now;
-        let (tables, effects, _) = self.close();
+        let (tables, effects, freed) = self.close();
+        pass_on_freed(tables, now, freed, effects);
         for child in stopped {
             let _ =
                 Update::load_any(tables, now, child, effects).and_then(|child| restart(child, Change::None));

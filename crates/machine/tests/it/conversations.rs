@@ -231,3 +231,103 @@ fn a_deleted_conversation_goes_in_steps_and_spares_its_successor() {
     let row = shard.row().unwrap();
     assert_eq!((row.id, row.exchanges, row.context_from, shard.rows()), (2, 1, 1, 3));
 }
+
+/// A task that is started in the conversation.
+const TASK: &str = "name: w\nsteps: [{id: t, task: {queue: q}}]\n";
+
+impl Shard {
+    fn with_workflow(source: &str) -> Self {
+        let (mut shard, definition) = (Self::new(), Arc::new(workflow::compile("w", source).unwrap()));
+        shard.definition = definition.hash;
+        shard.run(Command::PutDefinition(definition)).unwrap();
+        shard
+    }
+
+    /// The sessions whose work is given out.
+    fn working(&self) -> Vec<SessionId> {
+        pending_effects(&self.tables, None, 9).0.iter().map(|work| work.session).collect()
+    }
+
+    /// Lets the working task wait for a person.
+    fn ask(&mut self) {
+        let (name, title, value) = ("ask".into(), "May I?".into(), Some("1".into()));
+        let wait = machine::NewWait { name, kind: machine::WaitKind::Question, for_ms: 0, title, value };
+        self.resolve(Resolution::Opened(Box::new(machine::Opening { wait, child: None }))).unwrap();
+        self.resolve(Resolution::Waiting { closed: vec![] }).unwrap();
+    }
+
+    fn withdraw(&mut self, unique: u128, by: u128) -> Result<Outcome, Refusal> {
+        let definition = self.tables.definition(self.definition).unwrap();
+        let (step, question) = machine::open_approvals(&self.tables, session(unique), &definition)[0];
+        let approval = machine::Approval::withdrawal(session(by), question, "never mind".into());
+        self.run(Command::Approve { session: session(unique), step: Some(step), approval })
+    }
+
+    fn unfinished(&self) -> Vec<SessionId> {
+        machine::unfinished_turns(&self.tables, "t", "c", 9)
+    }
+}
+
+#[test]
+fn a_turn_that_waits_for_a_person_lets_others_pass_and_then_goes_first() {
+    let mut shard = Shard::with_workflow(TASK);
+    for unique in 1..=3 {
+        shard.wait(1);
+        shard.start(unique);
+    }
+    shard.ask();
+    assert_eq!((shard.working(), shard.unfinished()), (vec![session(2)], vec![session(1)]));
+    shard.withdraw(1, 2).unwrap();
+    assert_eq!((shard.working(), shard.unfinished()), (vec![session(2)], vec![session(1)]));
+    for next in [vec![session(1)], vec![session(3)], vec![]] {
+        shard.resolve(shard.reply("1".into())).unwrap();
+        assert_eq!(shard.working(), next);
+    }
+    let authors = [1, 2, 3].map(|number| read_exchange(&shard.tables, 1, number).unwrap().session);
+    assert_eq!(authors, [2, 1, 3].map(session));
+
+    // Canceled while it is aside, and while it is in line again.
+    for (unique, is_in_line) in [(10, false), (20, true)] {
+        shard.start(unique);
+        shard.ask();
+        shard.start(unique + 1);
+        if is_in_line {
+            shard.withdraw(unique, unique + 1).unwrap();
+        }
+        shard.run(Command::Cancel { session: session(unique), reason: String::new() }).unwrap();
+        shard.resolve(shard.reply("1".into())).unwrap();
+    }
+    let is_of_lock = |key: &Key| matches!(key, Key::Lock(..) | Key::LockPlace(..) | Key::Queued(_));
+    assert_eq!(shard.tables.iter().filter(|(key, _)| is_of_lock(key)).count(), 0);
+}
+
+#[test]
+fn a_withdrawal_needs_no_role() {
+    let steps = "[{id: v, value: '1'}, {id: w, wait: {approval: v, by: {role: admin}}}]";
+    let mut shard = Shard::with_workflow(&format!("name: w\nsteps: {steps}\n"));
+    shard.start(1);
+    shard.start(2);
+    shard.resolve(Resolution::Completed("1".into())).unwrap();
+    assert_eq!(shard.working(), [session(2)]);
+    shard.withdraw(1, 2).unwrap();
+    assert_eq!(shard.tables.session(session(1)).unwrap().status, SessionStatus::Failed);
+}
+
+#[test]
+fn notes_change_with_the_exchange_and_go_with_the_conversation() {
+    let mut shard = Shard::with_workflow(TASK);
+    for (unique, context_from, state, summary) in
+        [(1, 1, Some(r#"{"a":1}"#), None), (2, 2, None, Some(r#""new""#)), (3, 1, None, Some(r#""old""#))]
+    {
+        shard.start(unique);
+        let Resolution::Replied(mut reply) = shard.reply("1".into()) else { panic!("no reply") };
+        reply.context_from = context_from;
+        reply.notes = machine::Notes { state: state.map(Value::from), summary: summary.map(Value::from) };
+        shard.resolve(Resolution::Replied(reply)).unwrap();
+    }
+    let notes = machine::read_notes(&shard.tables, 1);
+    assert_eq!((notes.state, notes.summary), (Some(r#"{"a":1}"#.into()), Some(r#""new""#.into())));
+    shard.delete(1);
+    shard.wait(0);
+    assert_eq!(shard.rows(), 0);
+}

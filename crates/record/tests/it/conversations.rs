@@ -17,6 +17,7 @@ pub(crate) fn commands(session: SessionId) -> [Command; 2] {
         conversation: 603,
         context_from: 604,
         retention_ms: 605,
+        notes: machine::Notes::default(),
     };
     let resolve = ResolveStep {
         session,

@@ -374,7 +374,7 @@ where
                 // Fails if the task has been revoked.
                 let _ = reply.send(fetched);
             }
-            to_worker::Message::Saved(Saved { task, refused, journal }) => {
+            to_worker::Message::Saved(Saved { task, refused, journal, .. }) => {
                 self.late.note_answer(&task);
                 if let Some((save, reply)) = self.unsaved.remove(&task) {
                     if let Some(journal) = journal {

@@ -181,7 +181,10 @@ impl Parts {
         // If this fails, so does the reply.
         let _ = self
             .sender
-            .send(HandlerMessage::Save(Save { task: self.task.clone(), after, results }, reply))
+            .send(HandlerMessage::Save(
+                Save { task: self.task.clone(), after, results, conversation: None },
+                reply,
+            ))
             .await;
         match saved.await {
             Ok(None) => {}

@@ -34,7 +34,12 @@ impl LateSaves {
             let part = |usage| Some(Part { usage: Some(usage), ..Part::default() });
             let results =
                 unsent.into_iter().map(|usage| SavedResult { part: part(usage), ..Default::default() });
-            let save = Save { task: task.to_owned(), after: FIRST_POSITION, results: results.collect() };
+            let save = Save {
+                task: task.to_owned(),
+                after: FIRST_POSITION,
+                results: results.collect(),
+                conversation: None,
+            };
             self.unsent.push(save.clone());
             saves.push(save);
         }

@@ -174,7 +174,8 @@ async fn results_are_sent_again_until_they_are_saved() {
         to_worker::Message::Task(proto::api::Task { id: id.into(), saved, ..Default::default() })
     };
     connection.send(task("t1", vec![saved("known", "7")])).await;
-    let expected = Save { task: "t1".into(), after: 1, results: vec![saved("large", "1")] };
+    let expected =
+        Save { task: "t1".into(), after: 1, results: vec![saved("large", "1")], conversation: None };
     assert_eq!(connection.next().await, from_worker::Message::Save(expected.clone()));
     // The node is lost before it answers.
     drop(connection);

@@ -211,7 +211,8 @@ fn name_of(view: &impl Read, shard: ShardId, row: (Key, Row)) -> Option<Found> {
     let none = Timestamp(0);
     Some(match row {
         (Key::Queued(id), Row::Queued(queued)) => {
-            let (at, session) = (queued.timer?, view.session(id)?);
+            let aside = (queued.place == Some(machine::QueuedRow::ASIDE)).then_some(none);
+            let (at, session) = (queued.timer.or(aside)?, view.session(id)?);
             listed(NameKind::Lock, session.tenant.clone(), session.admission.lock.as_ref()?.key.clone(), at)
         }
         (Key::Lock(tenant, key), _) => listed(NameKind::Lock, tenant, key, none),

@@ -116,9 +116,10 @@ impl Reads {
     }
 }
 
-/// What a session waits for that has not begun; `None` for any other.
+/// What a session waits for that has not begun, or that needs its conversation again; `None` for any other.
 fn queued_for(view: &impl Read, id: SessionId, session: &SessionRow) -> Option<String> {
     let Some(Row::Queued(QueuedRow { timer, place: turn })) = view.get(&Key::Queued(id)) else { return None };
+    let turn = turn.filter(|turn| *turn != QueuedRow::ASIDE);
     let (Some(turn), Some(lock)) = (turn, &session.admission.lock) else {
         return timer.map(|at| format!("its start time, {at}"));
     };

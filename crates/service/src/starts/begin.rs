@@ -4,7 +4,7 @@ use api::{ApiError, Result, error};
 use ids::Timestamp;
 use machine::{Admission, IfLocked, Lock, Priority, limits};
 
-use crate::times::parse_time;
+use crate::{conversations::check_name, times::parse_time};
 
 /// Maximum number of tasks in one turn of a fairness key.
 const WEIGHT_MAX: usize = 100;
@@ -13,6 +13,8 @@ const WEIGHT_MAX: usize = 100;
 #[derive(Debug, Clone, Default)]
 pub struct Begin {
     pub(super) lock: Option<Lock>,
+    /// Whether the client has named a conversation, whose lock that is.
+    pub(super) has_conversation: bool,
     pub(super) priority: Priority,
     /// Whether the client has named the priority, so that the workflow's does not count.
     pub(super) has_priority: bool,
@@ -34,6 +36,7 @@ pub(super) enum Delay {
 #[derive(Debug, Default)]
 #[expect(missing_docs, reason = "`api::sessions::StartRequest` describes the fields")]
 pub struct BeginFields {
+    pub conversation: Option<String>,
     pub lock_key: Option<String>,
     pub lock_limit: Option<u64>,
     pub lock_hold_ms: Option<u64>,
@@ -47,7 +50,17 @@ pub struct BeginFields {
 
 impl BeginFields {
     /// Checks each field, and that they do not contradict each other.
-    pub fn parse(self) -> Result<Begin> {
+    pub fn parse(mut self) -> Result<Begin> {
+        let has_conversation = self.conversation.is_some();
+        if let Some(name) = &self.conversation {
+            if self.lock_key.is_some() || self.lock_limit.is_some() || self.lock_hold_ms.is_some() {
+                return Err(invalid(
+                    "lock_key, lock_limit, lock_hold_ms: the conversation is the lock; leave them out",
+                ));
+            }
+            check_name(name).map_err(|detail| invalid(&detail))?;
+            self.lock_key = Some(machine::conversation_lock(name));
+        }
         let priority = option("priority", self.priority.as_deref(), &Priority::ALL, Priority::name)?;
         let delay = match (self.delay_ms.filter(|ms| *ms > 0), &self.start_at) {
             (None, None) => Delay::None,
@@ -78,7 +91,15 @@ impl BeginFields {
             return Err(invalid("fairness_weight: it needs a fairness_key"));
         }
         let has_priority = self.priority.is_some();
-        Ok(Begin { lock, priority, has_priority, delay, fairness_key, fairness_weight: weight })
+        Ok(Begin {
+            lock,
+            has_conversation,
+            priority,
+            has_priority,
+            delay,
+            fairness_key,
+            fairness_weight: weight,
+        })
     }
 }
 

@@ -5,7 +5,8 @@
 use api::{ApiError, Result, error};
 use bytes::Bytes;
 use evaluator::{Caller, EvalRequest, EvalResponse};
-use machine::{Definition, IfLocked, Lock, conversation_lock, limits};
+use ids::SessionId;
+use machine::{Definition, Feature, IfLocked, Lock, NodeKind, conversation_lock, limits};
 use offload::offload;
 use serde_json::{Value, json};
 use tokio::task::block_in_place;
@@ -32,6 +33,17 @@ impl Starts {
         Box::pin(self.merge_declared(tenant, definition, start)).await.map(Some)
     }
 
+    /// Checks a start that names a conversation.
+    pub(super) async fn check_turn(&self, definition: &Definition, id: SessionId) -> Result<()> {
+        if !matches!(&definition.nodes[..], [only] if matches!(only.kind, NodeKind::Task { .. })) {
+            let detail = "conversation: only a queue, or a workflow of one task, takes it from the start; give this \
+                          workflow a `conversation` of its own";
+            return Err(ApiError::new(error::INVALID_START, detail));
+        }
+        let group = self.shards.group_of(id)?;
+        self.shards.check_level(group, Feature::Turns.level(), "a task in a conversation needs").await
+    }
+
     /// The key of the lock that a start of a named workflow would take. `input` is JSON text.
     pub async fn lock_of(&self, tenant: &str, workflow: String, input: Bytes) -> Option<String> {
         let (_, definition) = self.workflows.definition(tenant, &WorkflowRef::Name(workflow)).await.ok()?;
@@ -54,6 +66,11 @@ impl Starts {
         let (admission, mut begin) = (&declared.admission, start.begin.clone());
         if let Some(priority) = admission.priority.filter(|_| !begin.has_priority) {
             begin.priority = priority;
+        }
+        if admission.is_conversation && begin.has_conversation {
+            let detail =
+                "conversation: the workflow names its conversation by the input; leave it out of the start";
+            return Err(ApiError::new(error::INVALID_START, detail));
         }
         if admission.is_conversation && begin.lock.is_some() {
             let detail =

@@ -68,7 +68,8 @@ fn admission(begin: &Begin) -> String {
     if begin.is_lock_key_only() {
         return String::new();
     }
-    let Begin { lock, priority, has_priority: _, delay, fairness_key, fairness_weight } = begin;
+    let Begin { lock, has_conversation: _, priority, has_priority: _, delay, fairness_key, fairness_weight } =
+        begin;
     let weight = fairness_weight.map(|weight| format!("{weight} ")).unwrap_or_default();
     let hold_ms = lock.as_ref().map_or(0, |lock| lock.hold_ms);
     let lock = match lock.as_ref().map(|lock| (lock.limit, lock.if_locked)) {

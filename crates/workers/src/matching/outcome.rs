@@ -130,6 +130,7 @@ impl Matching {
             };
             return (!is_ready && until_durable(group, id.session).await).then_some(false);
         };
+        let resolution = crate::conversation::add_exchange(group, id.session, id.step, resolution)?;
         let resolve = ResolveStep {
             session: id.session,
             step: id.step,

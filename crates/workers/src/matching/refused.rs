@@ -128,7 +128,12 @@ mod tests {
             }),
             ..api::SavedResult::default()
         };
-        api::Save { task: String::new(), after, results: tokens.iter().map(result).collect() }
+        api::Save {
+            task: String::new(),
+            after,
+            results: tokens.iter().map(result).collect(),
+            conversation: None,
+        }
     }
 
     fn hello(tenant: &str) -> Hello {

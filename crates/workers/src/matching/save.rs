@@ -39,10 +39,10 @@ impl Matching {
 
     /// Saves results. Returns `None` if the sender must try again.
     pub(crate) async fn save(&self, id: TaskId, tenant: &str, save: api::Save) -> Option<api::Saved> {
-        let api::Save { task, after, mut results } = save;
+        let api::Save { task, after, mut results, conversation } = save;
         let refused = |code: &str, message: String| {
             let refused = TaskFailure { code: code.to_owned(), message, permanent: true };
-            Some(api::Saved { task: task.clone(), refused: Some(refused), journal: None })
+            Some(api::Saved { task: task.clone(), refused: Some(refused), ..api::Saved::default() })
         };
         let key = (id.session, id.step);
         let since = {
@@ -55,6 +55,10 @@ impl Matching {
         let group = self.groups.get(&id.session.shard())?;
         if !belongs_to(group, id, tenant)? {
             return refused("revoked", "there is no such task".to_owned());
+        }
+        if let Some(call) = conversation {
+            let conversation_json = Box::pin(crate::conversation::answer(group, id, call)).await?;
+            return Some(api::Saved { task: task.clone(), conversation_json, ..api::Saved::default() });
         }
         let has_items =
             |result: &api::SavedResult| result.part.as_ref().is_some_and(|part| !part.items.is_empty());
@@ -96,7 +100,11 @@ impl Matching {
                 if has_usage && Box::pin(self.enforce_budgets(group, id, tenant, unpriced)).await? {
                     return refused("revoked", "the result is saved, and a budget is used up".to_owned());
                 }
-                let saved = api::Saved { task: task.clone(), refused: None, journal: mark(group, id, count) };
+                let saved = api::Saved {
+                    task: task.clone(),
+                    journal: mark(group, id, count),
+                    ..api::Saved::default()
+                };
                 until_durable(group, id.session).await.then_some(saved)
             }
             Err(_) => None,
@@ -125,8 +133,11 @@ impl Matching {
             }
         };
         let api::Part { kind, input_json, duration_ms, usage, items } = part.unwrap_or_default();
-        if !["", Part::MODEL, Part::TOOL].contains(&kind.as_str()) {
-            return Err(format!("the kind of {name:?} must be `model`, `tool` or empty"));
+        if !["", Part::MODEL, Part::TOOL, Part::STATE, Part::TURN].contains(&kind.as_str()) {
+            return Err(format!("the kind of {name:?} must be `model`, `tool`, `state`, `turn` or empty"));
+        }
+        if kind == Part::STATE && result.as_ref().is_ok_and(|state| !state.starts_with(b"{")) {
+            return Err(format!("the state in {name:?} must be a JSON object"));
         }
         let has_input = (1..=limits::PART_DETAIL_BYTES_MAX).contains(&input_json.len());
         let input = has_input.then(|| json("the input", input_json)).transpose()?;

@@ -6,20 +6,16 @@ use crate::{
     diagnostics::Position,
 };
 
-/// Default retention of a conversation: 30 days.
-const RETENTION_MS_DEFAULT: u64 = 30 * 24 * 3_600_000;
-/// Default for the size of a conversation: 1 GiB.
-const BYTES_DEFAULT: u64 = 1 << 30;
-
 impl Compiler<'_> {
     /// Call it before the steps are compiled.
     pub(super) fn begin_conversation(&mut self, conversation: &Conversation) {
         self.requires_level(4);
-        let retention_ms = self.duration_or(conversation.retention.as_ref(), RETENTION_MS_DEFAULT);
+        let default = ConversationSettings::default();
+        let retention_ms = self.duration_or(conversation.retention.as_ref(), default.retention_ms);
         if let Some(retention) = conversation.retention.as_ref().filter(|_| retention_ms == 0) {
             self.diagnostics.add(retention.at, "the retention of a conversation must be above 0");
         }
-        let bytes_max = conversation.size.as_ref().map_or(BYTES_DEFAULT, |size| self.session_size(size));
+        let bytes_max = conversation.size.as_ref().map_or(default.bytes_max, |size| self.session_size(size));
         let Conversation { context_tokens, on_overflow, .. } = *conversation;
         self.conversation =
             Some(ConversationSettings { context_tokens, on_overflow, retention_ms, bytes_max });
@@ -36,11 +32,19 @@ impl Compiler<'_> {
         self.conversation
     }
 
+    /// The settings for a task, if it says at some position that it takes part.
+    pub(super) fn take_turn(&self, at: Option<Position>) -> Option<ConversationSettings> {
+        let settings = self.join_conversation(at?);
+        self.requires_level(machine::Feature::Turns.level());
+        settings
+    }
+
     /// Call it after the steps are compiled.
     pub(super) fn end_conversation(&self, conversation: &Conversation) {
         // An agent with another mistake was not compiled.
         if !self.is_conversation_joined.get() && self.diagnostics.is_empty() {
-            let message = "no agent takes part in the conversation: give one `conversation: true`";
+            let message =
+                "no agent takes part in the conversation: give an agent or a task `conversation: true`";
             self.diagnostics.add(conversation.name.at, message);
         }
     }

@@ -372,7 +372,10 @@ impl Compiler<'_> {
         if resources.is_some() {
             self.requires_level(4);
         }
-        let spec = Spec { when: step.when.as_ref().map(|when| when.value.clone()), task, resources };
+        let conversation =
+            if let Action::Task(task) = action { self.take_turn(task.conversation) } else { None };
+        let spec =
+            Spec { when: step.when.as_ref().map(|when| when.value.clone()), task, resources, conversation };
         let node = &mut self.nodes[number];
         node.conditional = spec.when.is_some();
         node.retry = retry;

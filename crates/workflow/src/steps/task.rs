@@ -5,6 +5,7 @@ use machine::NodeKind;
 use crate::{
     call::Use,
     compile::{Compiler, scope::Scope},
+    diagnostics::Position,
     resources::Resources,
     spec,
     tree::{Fields, Read, Reader, Text, Tree},
@@ -15,6 +16,8 @@ pub(crate) struct Task {
     pub(crate) queue: Text,
     pub(crate) input: Option<Text>,
     pub(crate) resources: Option<Resources>,
+    /// Where it says that it takes a turn in the conversation.
+    pub(crate) conversation: Option<Position>,
 }
 
 impl Read for Task {
@@ -22,14 +25,16 @@ impl Read for Task {
         let mut fields = Fields::of(tree, "a task", reader)?;
         let (queue, input) = (fields.required("queue"), fields.optional("input"));
         let resources = fields.optional("resources");
+        let takes_turn = fields.optional("conversation").unwrap_or(false);
+        let conversation = takes_turn.then(|| fields.position("conversation"));
         fields.deny_unknown();
-        Some(Self { queue: queue?, input, resources })
+        Some(Self { queue: queue?, input, resources, conversation })
     }
 }
 
 impl Task {
     pub(super) fn new(queue: Text, input: Option<Text>) -> Self {
-        Self { queue, input, resources: None }
+        Self { queue, input, resources: None, conversation: None }
     }
 
     pub(super) fn compile(&self, compiler: &Compiler<'_>, scope: &Scope<'_>) -> (NodeKind, spec::Task) {

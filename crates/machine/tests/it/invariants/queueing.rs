@@ -22,7 +22,11 @@ pub(super) fn locks_match_their_sessions(change: &Change<'_>) {
             Some(Row::Queued(queued)) => Some(queued),
             _ => None,
         };
-        assert_eq!(queued.is_some(), row.status == SessionStatus::Queued, "{id}: {queued:?}");
+        let may_step_aside = row.conversation().is_some() && row.next_scope.0 > 0 && !row.status.is_ended();
+        assert!(
+            may_step_aside || queued.is_some() == (row.status == SessionStatus::Queued),
+            "{id}: {queued:?}"
+        );
         if let Some(at) = queued.and_then(|queued| queued.timer) {
             assert!(after.get(&Key::Timer(at, *id, TimerKind::Start)).is_some(), "{id} has no timer");
         }
@@ -33,7 +37,9 @@ pub(super) fn locks_match_their_sessions(change: &Change<'_>) {
         match (queued, lock) {
             (Some(QueuedRow { place: Some(place), .. }), Some(lock)) => {
                 waiting.insert(Key::LockPlace(lock.0.clone(), lock.1.clone(), place, *id));
-                locks.entry(lock).or_default().waiting += 1;
+                if place != QueuedRow::ASIDE {
+                    locks.entry(lock).or_default().waiting += 1;
+                }
             }
             (Some(queued), _) => assert!(queued.timer.is_some(), "{id} waits forever"),
             (None, Some(lock)) if holds => locks.entry(lock).or_default().holders += 1,
@@ -65,7 +71,10 @@ pub(super) fn locks_match_their_sessions(change: &Change<'_>) {
 pub(super) fn the_first_in_line_goes_first(change: &Change<'_>) {
     let line = |tables: &MemoryTables| {
         let places = tables.iter().filter_map(|(key, _)| match key {
-            Key::LockPlace(tenant, key, place, id) => Some((tenant.clone(), key.clone(), *place, *id)),
+            // A turn that comes back to its conversation takes the place that it had at first.
+            Key::LockPlace(tenant, key, place, id) if tables.session(*id)?.next_scope.0 == 0 => {
+                Some((tenant.clone(), key.clone(), *place, *id))
+            }
             _ => None,
         });
         places.collect::<BTreeSet<_>>()

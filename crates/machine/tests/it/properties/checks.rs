@@ -170,8 +170,10 @@ impl World {
                 (_, Row::Conversation(row)) => {
                     let exchanges = (1..).map_while(|number| read_exchange(&self.tables, row.id, number));
                     let sizes: Vec<u64> = exchanges.map(|found| found.exchange.bytes()).collect();
+                    let notes =
+                        read_exchange(&self.tables, row.id, 0).map_or(0, |notes| notes.exchange.bytes());
                     assert_eq!(
-                        (sizes.len() as u64, sizes.iter().sum::<u64>()),
+                        (sizes.len() as u64, notes + sizes.iter().sum::<u64>()),
                         (row.exchanges, row.bytes),
                         "{key:?}"
                     );
@@ -179,7 +181,10 @@ impl World {
                     assert_eq!(timers.get(&row.id), Some(&(row.expires_at, 1)), "{key:?}");
                 }
                 (Key::Exchange(id, number), _) => {
-                    assert!(timers.get(id).is_some_and(|(_, first)| first <= number), "{key:?} is left over");
+                    assert!(
+                        timers.get(id).is_some_and(|(_, first)| first <= number.max(&1)),
+                        "{key:?} is left over"
+                    );
                 }
                 _ => {}
             }

@@ -147,6 +147,7 @@ pub(super) fn reply(read: &ConversationRow, how: u8) -> Resolution {
         conversation: read.id.saturating_sub(u64::from(how.is_multiple_of(7))),
         context_from: u64::from(how % 5),
         retention_ms: u64::from(how) * 20,
+        notes: machine::Notes { state: how.is_multiple_of(3).then(|| "{}".into()), summary: None },
     }))
 }
 
