@@ -33,6 +33,7 @@ class StartSessionRequest(Message):
     fairness_key: str
     lock_hold_ms: int
     fairness_weight: int
+    conversation: str
 
 
 class Budget(Message):
@@ -202,6 +203,18 @@ class StreamItem(Message):
     seq: int
     turn: int
     status: str
+    agent: str
+    call: str
+    tool: str
+    tool_call: str
+    arguments: str
+    result: str
+    failed: bool
+    prompt: str
+    value: str
+    digest: str
+    until: str
+    decision: str
 
 
 class Event(Message):
@@ -402,6 +415,15 @@ class Progress(Message):
 class TaskOutput(Message):
     task: str
     text: str
+    answers: list[AnswerPiece]
+
+
+class AnswerPiece(Message):
+    call: int
+    agent: str
+    offset: int
+    text: str
+    discarded: bool
 
 
 class Outcome(Message):
@@ -467,6 +489,12 @@ class Save(Message):
     task: str
     after: int
     results: list[SavedResult]
+    conversation: ConversationCall
+
+
+class ConversationCall(Message):
+    withdraw: str
+    reason: str
 
 
 class SavedResult(Message):
@@ -483,6 +511,18 @@ class Part(Message):
     input_json: str
     duration_ms: int
     usage: ModelUsage
+    items: list[PartItem]
+
+
+class PartItem(Message):
+    kind: str
+    agent: str
+    call: int
+    tool: str
+    tool_call: str
+    text: str
+    failed: bool
+    hidden: bool
 
 
 class ModelUsage(Message):
@@ -500,6 +540,7 @@ class Saved(Message):
     task: str
     refused: TaskFailure
     journal: Journal
+    conversation_json: str
 
 
 class TaskWait(Message):
