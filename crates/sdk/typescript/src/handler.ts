@@ -1,13 +1,15 @@
 /** Makes the `Task` that a handler gets, and finds it from any code that the handler runs. */
 
+import { type Link, OPENING, Turn } from "./conversation.js";
 import { type Duration, timeLimit } from "./duration.js";
-import { cut, encode } from "./failure.js";
+import { cut, encode, TaskFailed } from "./failure.js";
 import type { Value } from "./json.js";
 import { checkName, required } from "./names.js";
 import { type Order, scopes } from "./order.js";
 import type { Run } from "./parking.js";
 import type { Ending } from "./parts.js";
 import type { Handler, Task } from "./task.js";
+import { currentTranscript, type Sink, transcribed, withHidden } from "./transcript.js";
 
 const PROMPT_BYTES_MAX = 4 << 10;
 
@@ -20,13 +22,26 @@ export function currentTask(): Task | undefined {
 }
 
 /** What the worker adds to a task. */
-type Supplied = Pick<Task, "input" | "canceled" | "progress" | "output">;
+type Supplied = Pick<Task, "input" | "canceled" | "progress"> & Sink;
 
 export function callHandler(handler: Handler, run: Run, supplied: Supplied): Promise<Ending> {
   const { assigned, parts } = run;
   const { session, step, queue, attempt } = assigned;
   const { memory_bytes, millicpus } = assigned.resources ?? {};
+  let turn: Turn | undefined;
+  /** Other turns may run during a question. They see this turn's changes, and afterwards it sees theirs. */
+  const aroundQuestion = (name = "ask") => {
+    if (!turn) return undefined;
+    heard(turn.saveState(`${name}:state`));
+    return async () => turn?.exchangeState(`${name}:state:after`);
+  };
   const task: Task = {
+    get conversation() {
+      return turn;
+    },
+    get history() {
+      return turn?.history ?? [];
+    },
     get id() {
       return run.assigned.id;
     },
@@ -40,14 +55,20 @@ export function callHandler(handler: Handler, run: Run, supplied: Supplied): Pro
     input: supplied.input,
     canceled: supplied.canceled,
     progress: supplied.progress,
-    output: supplied.output,
+    output: (text) => {
+      if (!currentTranscript()?.takeOutput(String(text))) supplied.output(text);
+    },
+    private: (act) => withHidden(true, act),
     idempotencyKey: assigned.idempotency_key,
     timeout: assigned.timeout_ms || undefined,
     resources: {
       ...(memory_bytes ? { memoryBytes: memory_bytes } : {}),
       ...(millicpus ? { cpus: millicpus / 1000 } : {}),
     },
-    run: (name, work, options) => heard(parts.run(name, work, options)),
+    run: (name, work, options) => {
+      const told = options?.kind ? transcribed(name, work, options, supplied, (items) => parts.keepItems(items)) : work;
+      return heard(parts.run(name, told, options));
+    },
     reportUsage: (usage) => parts.reportUsage(usage),
     sleep: (duration) => heard(parts.sleep(duration)),
     signal: (name: string, timeout?: Duration) => heard(parts.signal(name, timeout)),
@@ -74,7 +95,7 @@ export function callHandler(handler: Handler, run: Run, supplied: Supplied): Pro
             question: { prompt: text, value_json },
           }));
           return [options.name ?? "ask", awaited];
-        }),
+        }, aroundQuestion(options.name)),
       ),
     waitAny: (waits) => heard(parts.waitAny(waits)),
     group: (name) => {
@@ -89,10 +110,27 @@ export function callHandler(handler: Handler, run: Run, supplied: Supplied): Pro
           within(() => task.ask(prompt, value, { ...options, name: `${label}:${options.name ?? "ask"}` })),
       };
     },
-    renew: (input) => heard(parts.renew(encode(input, "the new input"))) as Promise<never>,
+    renew: (input) => {
+      if (turn && !turn.isInPart) heard(turn.saveState("renew:state"));
+      return heard(parts.renew(encode(input, "the new input"))) as Promise<never>;
+    },
+    state: {},
+  };
+  // Not enumerable, because it throws.
+  Object.defineProperty(task, "state", { enumerable: false, get: () => (turn ?? noConversation()).state });
+  const takeTurn = async () => {
+    turn = new Turn(task, await task.run(OPENING, () => ({})), supplied.callConversation);
+    const output = await handler(task);
+    await turn.end(output);
+    return output;
   };
   tasks.set(parts.order, task);
-  return parts.execute(() => handler(task));
+  return parts.execute(() => (parts.has(OPENING) ? takeTurn() : handler(task)));
+}
+
+function noConversation(): never {
+  const message = "`task.state` is kept with a conversation: start the task with the option `conversation`";
+  throw new TaskFailed(message, { code: "no_conversation", permanent: true });
 }
 
 /** Makes something of the JSON text of a value: at once, unless that is large. */

@@ -9,7 +9,7 @@ import { setImmediate } from "node:timers";
 import type { Draft } from "./connection.js";
 import { type Duration, milliseconds, timeLimit } from "./duration.js";
 import { encode, failure, TaskFailed, withoutStack } from "./failure.js";
-import type { ModelUsage, Outcome, SavedResult, TaskFailure } from "./generated/messages.js";
+import type { ModelUsage, Outcome, PartItem, SavedResult, TaskFailure } from "./generated/messages.js";
 import { ambiguous, type Entry, increment, Journal, type Kind } from "./journal.js";
 import { parse } from "./json.js";
 import { checkName, innerPrefix } from "./names.js";
@@ -268,8 +268,8 @@ export class Parts {
     return promise;
   }
 
-  ask(describe: () => [string, Awaiting]): Promise<unknown> {
-    return ask(describe, (described) => this.wait("ask", described), this.#promised);
+  ask(describe: () => [string, Awaiting], after?: () => Promise<unknown>): Promise<unknown> {
+    return ask(describe, (described) => this.wait("ask", described), this.#promised, after);
   }
 
   /** Whether an earlier run has saved a result for the first call of a name in this scope. */
@@ -322,6 +322,12 @@ export class Parts {
     if (!part) throw new TypeError("reportUsage: call it inside the part that calls the model, so that it counts once");
     const [sum, latest] = part.report.add(usage);
     this.#host.noteUsage?.(sum, latest);
+  }
+
+  /** Sets the items of the part that is running. */
+  keepItems(items: PartItem[]): void {
+    const part = this.#owners.get(this.#scope());
+    if (part) part.report.items = items;
   }
 
   /** Takes a call. Without a saved result and without an `action`, it is over at once. */

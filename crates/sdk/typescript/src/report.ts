@@ -1,7 +1,7 @@
 /** What the cluster is told about a part, for budgets, service levels and the dashboard. */
 
 import { cut } from "./failure.js";
-import type { ModelUsage, Part } from "./generated/messages.js";
+import type { ModelUsage, Part, PartItem } from "./generated/messages.js";
 import { stringifyWithin } from "./json.js";
 import { toMessage } from "./plain.js";
 import type { PartOptions, Usage } from "./task.js";
@@ -15,6 +15,7 @@ export class Report {
   readonly #input?: string;
   #usage?: Record<string, string | number>;
   #isFinished = false;
+  items: PartItem[] = [];
 
   /** Made before the part runs, which may change its input. */
   constructor({ kind, input }: PartOptions) {
@@ -44,6 +45,7 @@ export class Report {
       input_json: this.#input ?? "",
       duration_ms: Math.round(performance.now() - this.#began),
       usage: this.#usage as ModelUsage | undefined,
+      items: this.items,
     };
   }
 }

@@ -17,6 +17,7 @@ export function* batches(results: SavedResult[]): Generator<SavedResult[]> {
   for (const result of results) {
     batch.push(result);
     const texts = [result.output_json, result.failure?.message, result.failure_json, result.part?.input_json];
+    texts.push(...(result.part?.items ?? []).map(({ text }) => text));
     bytes += texts.reduce((sum, text) => sum + Buffer.byteLength(text ?? ""), NAME_BYTES_MAX);
     if (bytes < SAVE_BYTES_MAX) continue;
     yield batch;

@@ -5,27 +5,41 @@ import type * as messages from "./generated/messages.js";
 /** An agent writes `text` and `reasoning`, and a worker `output`. */
 export type StreamKind = "text" | "reasoning" | "output";
 
+/** Who writes. `call` identifies a call of a model; in a handler, each has a `step` of its own. */
+type Writer = { id: string; step: string; dispatch: number; agent?: string; call?: string };
+/** What an event says. It is final. */
+type Fact = { id: string; step: string; seq: number };
+/** `toolCall` pairs a result with the latest call that has it. */
+type ToolUse = { agent?: string; tool: string; toolCall: string };
+
 /** An item of a session's stream. Its `id` is opaque, and serves to resume after it. */
 export type StreamItem =
   /** Append `text` to what the step has of this kind. `offset` counts bytes of UTF-8. */
-  | { id: string; type: "delta"; step: string; dispatch: number; kind: StreamKind; offset: number; text: string }
+  | (Writer & { type: "delta"; kind: StreamKind; offset: number; text: string })
   /**
    * Discard what the step has got since its last `committed`, or only one `kind`. Without `step`, discard everything.
    */
-  | { id: string; type: "reset"; step?: string; kind?: StreamKind; reason: string }
+  | { id: string; type: "reset"; step?: string; call?: string; kind?: StreamKind; reason: string }
   /** What the step has got is final, and `seq` is its event. An agent with `turn` has called tools, and goes on. */
-  | { id: string; type: "committed"; step: string; dispatch: number; seq: number; turn?: number }
+  | (Writer & { type: "committed"; seq: number; turn?: number })
+  /** `arguments` are JSON, shortened above 16 KiB. */
+  | (Fact & ToolUse & { type: "tool_called"; call?: string; arguments: string })
+  /** `result` is a text or JSON, shortened above 16 KiB. */
+  | (Fact & ToolUse & { type: "tool_result"; result: string; failed: boolean })
+  /** Decide with `step` and `digest`. `value` is JSON, and absent above 64 KiB. */
+  | (Fact & Partial<ToolUse> & { type: "approval_requested"; digest: string; prompt?: string; value?: string; until?: string })
+  | (Fact & { type: "approval_decided"; decision: "approve" | "edit" | "reject" })
   /** The last item. */
   | { id: string; type: "ended"; status: "completed" | "failed" | "canceled" };
 
-const TYPES = ["delta", "reset", "committed", "ended"];
+const TYPES = ["delta", "reset", "committed", "tool_called", "tool_result", "approval_requested", "approval_decided", "ended"];
 const KINDS = ["text", "reasoning", "output"];
 
 /** The item in a message; none if its type or kind is of a later release. */
 export function toItem(message: messages.StreamItem): StreamItem | undefined {
   // Names with `_` say which optional fields are set.
   const fields = Object.entries(message).filter(([name, value]) => !name.startsWith("_") && value !== null);
-  const item = Object.fromEntries(fields);
+  const item = Object.fromEntries(fields.map(([name, value]) => [name === "tool_call" ? "toolCall" : name, value]));
   return TYPES.includes(item.type) && KINDS.includes(item.kind ?? "text") ? (item as StreamItem) : undefined;
 }
 
@@ -36,7 +50,7 @@ export class StreamText {
   readonly #steps = new Map<string, { committed?: Texts; open?: Texts }>();
 
   add(item: StreamItem): void {
-    if (item.type === "ended") return;
+    if (item.type !== "delta" && item.type !== "reset" && item.type !== "committed") return;
     if (item.step === undefined) {
       this.#steps.clear();
       return;
@@ -96,7 +110,10 @@ export async function printStream(items: AsyncIterable<StreamItem>, options: Pri
     for await (const item of items) {
       if (item.type === "delta" && item.text && kinds.includes(item.kind)) {
         shown.set(item.step, (shown.get(item.step) ?? new Set<StreamKind>()).add(item.kind));
-        print(item.kind === "reasoning" ? `${item.step} (reasoning)` : item.step, item.text);
+        // The path of a handler's call does not tell its agent.
+        const agent = item.step.split("/").at(-1) === item.agent ? undefined : item.agent?.replaceAll("\n", " ");
+        const note = item.kind === "reasoning" ? "reasoning" : agent;
+        print(note ? `${item.step} (${note})` : item.step, item.text);
       } else if (item.type === "committed") {
         if (shown.get(item.step)?.size) endLine();
         shown.get(item.step)?.clear();

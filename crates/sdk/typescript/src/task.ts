@@ -1,5 +1,6 @@
 /** What a handler gets. */
 
+import type { ChatMessage, Conversation, State } from "./conversation.js";
 import type { Duration } from "./duration.js";
 import type * as messages from "./generated/messages.js";
 import type { Saved, Value } from "./json.js";
@@ -41,7 +42,7 @@ export interface PartOptions {
   unsaved?: readonly ErrorClass[];
   /** Lets the part wait. It then runs again from its beginning like a handler, so its effects belong in inner parts. */
   canWait?: boolean;
-  /** What the dashboard shows the part as. */
+  /** What the dashboard and the session's stream show the part as. */
   kind?: "model" | "tool";
   /** What the dashboard shows as given to the part. It is left out unless it is JSON of at most 64 KiB. */
   input?: unknown;
@@ -95,6 +96,19 @@ export interface Task<Input = Value> {
    * Aborted once the result is no longer needed, such as after the session was canceled. Pass it to what takes long.
    */
   readonly canceled: AbortSignal;
+  /** The conversation in which it takes a turn, if its start has named one. */
+  readonly conversation?: Conversation;
+  /**
+   * What was said in the conversation before this turn, with the calls of tools. The input and the output of the task
+   * are added when it completes. Empty without a conversation.
+   */
+  readonly history: ChatMessage[];
+  /**
+   * JSON that is kept with the conversation, at most 256 KiB. Change it in the handler, or in the tools of an adapter.
+   * Changes are saved when the task completes, and before it asks a person. Other turns may run during that question,
+   * and their changes are here afterwards.
+   */
+  readonly state: State;
 
   /** Reports progress as text for people, of at most 1 KiB. It may start with a percentage: `40% indexing`. */
   progress(text: string): void;
@@ -105,8 +119,13 @@ export interface Task<Input = Value> {
    * It is not stored, and is no part of the result. This never waits: beyond 255 KiB that could not be sent yet, the
    * line `[output dropped]` replaces further text. Outside of parts, it is written again whenever the handler starts
    * over.
+   *
+   * In a part of the kind `model`, the text is the answer of an agent with the part's name, and is saved with the part.
    */
   output(text: string): void;
+
+  /** Calls a function, and keeps the calls of models and tools that it makes out of the session's stream. */
+  private<T>(act: () => T): T;
 
   /**
    * Runs a part of the task whose result is needed only once, and returns what `work` returns, as JSON.

@@ -52,6 +52,7 @@ type Answer = Partial<messages.Saved | messages.Fetched>;
 interface Request {
   readonly message: Pick<messages.FromWorker, "save" | "fetch">;
   readonly answer: (response: Answer) => void;
+  readonly ended: Promise<unknown>;
 }
 
 export interface WorkerOptions extends ConnectionOptions {
@@ -258,11 +259,12 @@ export class Worker {
     this.#link?.send(message);
   }
 
-  #output(task: string, text: string): void {
+  #output(task: string, text: string | messages.AnswerPiece): void {
     if (!this.#running.has(task) || text === "") return;
     const unsent = this.#outputs.get(task) ?? new Unsent();
     this.#outputs.set(task, unsent);
-    unsent.push(text);
+    if (typeof text === "string") unsent.push(text);
+    else unsent.pushAnswer(text);
     if (this.#link?.isCongested === false) this.#sendOutput(task);
   }
 
@@ -271,9 +273,9 @@ export class Worker {
   }
 
   #sendOutput(task: string): void {
-    const text = this.#outputs.get(task)?.text;
+    const { text, answers } = this.#outputs.get(task) ?? {};
     this.#outputs.delete(task);
-    if (text) this.#send({ output: { task, text } });
+    if (text || answers?.length) this.#send({ output: { task, text, answers } });
   }
 
   #receive(url: string, received: messages.ToWorker): void {
@@ -351,16 +353,20 @@ export class Worker {
 
   /** Sends a message, on every connection until it is answered. */
   async #request(task: string, message: Request["message"], canceled: AbortSignal): Promise<Answer> {
+    // A part may ask its conversation while another one is saved, and an answer names only the task.
+    while (this.#unanswered.has(task)) await this.#unanswered.get(task)?.ended;
     canceled.throwIfAborted();
     let abort = () => {};
+    const [ended, end] = signaled();
     try {
       return await new Promise<Answer>((answer, reject) => {
         abort = () => reject(canceled.reason);
         canceled.addEventListener("abort", abort);
-        this.#unanswered.set(task, { message, answer });
+        this.#unanswered.set(task, { message, answer, ended });
         this.#send(message);
       });
     } finally {
+      end();
       canceled.removeEventListener("abort", abort);
       this.#unanswered.delete(task);
     }
@@ -432,9 +438,15 @@ export class Worker {
     return callHandler(this.#handlers.get(run.assigned.queue) as Handler, run, {
       input: isLong(text) ? await parseInSlices(text) : parse(text),
       canceled: run.controller.signal,
+      callConversation: async (conversation) => {
+        const save = { task: run.assigned.id, after: 0, results: [], conversation } as messages.Save;
+        const saved: Partial<messages.Saved> = await scopes.exit(() => this.#request(save.task, { save }, run.controller.signal));
+        return saved.conversation_json ?? "";
+      },
       // The timer of a report must not count as one of the handler.
       progress: (text) => scopes.exit(() => this.#progress(run.assigned.id, text)),
       output: (text) => this.#output(run.assigned.id, String(text)),
+      writeAnswer: run.assigned.feature_level >= 5 ? (piece) => this.#output(run.assigned.id, piece) : undefined,
     });
   }
 

@@ -5,6 +5,7 @@ import type { Duration } from "../duration.js";
 import { TaskFailed } from "../failure.js";
 import { currentTask } from "../handler.js";
 import type { Value } from "../json.js";
+import { withHidden } from "../transcript.js";
 import { durableModel } from "./model.js";
 import { Run } from "./run.js";
 import { durableTools } from "./tools.js";
@@ -44,7 +45,7 @@ function durableAgent<T extends object>(agent: T, options: DurableOptions): T {
   const prepareCall = async (call: Value) => {
     // Runs of an agent take their numbers in the order in which they are started, however long they prepare.
     const run = begin(options.name ?? settings.id);
-    const prepared = (await settings.prepareCall?.(call)) ?? call;
+    const prepared = (await withHidden(true, () => settings.prepareCall?.(call))) ?? call;
     return run ? recorded(prepared, run, options) : prepared;
   };
   wrappers.add(prepareCall);
@@ -73,7 +74,8 @@ function recorded(settings: Settings, run: Run, options: DurableOptions): Settin
   const { tools, toolApproval, maxRetries, experimental_refineToolInput: refine } = settings;
   // A step may choose another model.
   const prepareStep: Settings["prepareStep"] = async (step) => {
-    const prepared = await settings.prepareStep?.(step);
+    // An agent that it runs, such as a guardrail, does not speak to the user.
+    const prepared = await withHidden(true, () => settings.prepareStep?.(step));
     return { ...prepared, model: durableModel(prepared?.model ?? step.model, run, maxRetries, step.stepNumber) };
   };
   wrappers.add(prepareStep);

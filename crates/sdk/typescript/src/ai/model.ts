@@ -3,6 +3,7 @@
 import { randomUUID } from "node:crypto";
 import { type LanguageModel, wrapLanguageModel } from "ai";
 import { prepareRetries, resolveLanguageModel } from "ai/internal";
+import { currentTranscript, type Transcript, withHidden } from "../transcript.js";
 import type { Run } from "./run.js";
 import { pack, unpack } from "./values.js";
 
@@ -21,20 +22,33 @@ export function durableModel(given: LanguageModel, run: Run, maxRetries: number 
   const model = resolveLanguageModel(given);
   const record = <T>(
     parameters: CallOptions,
-    call: (abortSignal: AbortSignal, retry: Retry) => Promise<Answer<T>>,
+    call: (abortSignal: AbortSignal, retry: Retry, transcript: Transcript) => Promise<Answer<T>>,
   ): Promise<T> => {
+    const unexecuted = step === 0 ? [] : resultsWithoutParts(parameters.prompt, run);
+    run.executed.clear();
     const work = async () => {
+      const transcript = currentTranscript() as Transcript;
+      transcript.answerAs(run.agent);
+      for (const { label, result, failed } of unexecuted) transcript.addResult(label, result, failed);
       const abortSignal = run.signal(parameters.abortSignal);
       const additionalRetryableError = (error: unknown) => Object(error).isRetryable === true;
       const { retry } = prepareRetries({ maxRetries, abortSignal, additionalRetryableError });
-      const { content, usage, response } = await call(abortSignal, retry);
+      // An agent that a middleware of the model runs, such as a guardrail, does not speak to the user.
+      const { content, usage, response } = await withHidden(true, () => call(abortSignal, retry, transcript));
       const text = content
         .map((item) => (item.type === "text" ? item.text : item.type === "text-delta" ? item.delta : ""))
         .join("");
       const tool_calls = content.flatMap((item) =>
         item.type === "tool-call" ? { id: item.toolCallId, name: item.toolName, arguments: item.input } : [],
       );
-      if (text) run.task.output("\n");
+      transcript.finish(text);
+      for (const { id, name, arguments: json } of tool_calls) {
+        transcript.addCall({ ...run.label(name, id, transcript.call), call: transcript.call }, json);
+      }
+      for (const item of content) {
+        if (item.type !== "tool-result" || item.preliminary) continue;
+        transcript.addResult(run.label(item.toolName, item.toolCallId, transcript.call), item.result, !!item.isError);
+      }
       run.task.reportUsage({
         provider: model.provider.split(".")[0],
         model: model.modelId,
@@ -44,11 +58,11 @@ export function durableModel(given: LanguageModel, run: Run, maxRetries: number 
         outputTokens: usage?.outputTokens.total,
         reasoningTokens: usage?.outputTokens.reasoning,
       });
-      return pack({ text, tool_calls, step, response });
+      return pack({ text, tool_calls, step, call: transcript.call, response });
     };
     const input = newMessages(parameters.prompt, step === 0);
     return run.part("model", work, { kind: "model", input }).then((saved) => {
-      run.step = saved.step;
+      [run.step, run.call] = [saved.step, saved.call];
       return unpack(saved.response);
     });
   };
@@ -57,7 +71,6 @@ export function durableModel(given: LanguageModel, run: Run, maxRetries: number 
     record<Generated>(parameters, async (abortSignal, retry) => {
       // The request has the whole conversation, so saving it would take quadratic space.
       const { request: _, response, ...result } = await retry(() => model.doGenerate({ ...parameters, abortSignal }));
-      for (const item of result.content) if (item.type === "text") run.task.output(item.text);
       const { id = randomUUID(), timestamp = new Date(), modelId } = response ?? {};
       return { ...result, response: { ...result, response: { id, timestamp, modelId } } };
     });
@@ -65,10 +78,10 @@ export function durableModel(given: LanguageModel, run: Run, maxRetries: number 
   const stream = (parameters: CallOptions) =>
     new Promise<Streamed>((resolve, reject) => {
       const relay = new Relay((stream) => resolve({ stream }));
-      record<Chunk[]>(parameters, async (abortSignal, retry) => {
+      record<Chunk[]>(parameters, async (abortSignal, retry, transcript) => {
         const failure = await retry(async () => {
           const { stream } = await model.doStream({ ...parameters, abortSignal });
-          return relay.read(stream, (text) => run.task.output(text));
+          return relay.read(stream, (text) => transcript.write(text));
         });
         if (failure) throw failure.error;
         const usage = relay.chunks.find((chunk) => chunk.type === "finish")?.usage;
@@ -189,10 +202,23 @@ function merged(chunks: Chunk[]): Chunk[] {
   return all;
 }
 
+/** What the model is told of the calls of its last answer that were denied, or could not be made. */
+function resultsWithoutParts(prompt: CallOptions["prompt"], run: Run) {
+  const messages = prompt.slice(prompt.findLastIndex(({ role }) => role === "assistant") + 1);
+  return messages
+    .flatMap(({ role, content }) => (role === "tool" ? content : []))
+    .flatMap((item) => (item.type === "tool-result" && !run.executed.has(item.toolCallId) ? item : []))
+    .map(({ toolName, toolCallId, output }) => ({
+      label: run.label(toolName, toolCallId),
+      result: output.type === "execution-denied" ? (output.reason ?? "denied") : output.value,
+      failed: output.type === "execution-denied" || output.type.startsWith("error"),
+    }));
+}
+
 /** What the dashboard does not have from earlier parts. */
-function newMessages(prompt: CallOptions["prompt"], isFirst: boolean): { role: string; content: string }[] | undefined {
+function newMessages(prompt: CallOptions["prompt"], isFirst: boolean): { role: string; content: string }[] {
   const from = isFirst ? 0 : prompt.map(({ role }) => role).lastIndexOf("assistant") + 1;
-  const messages = prompt
+  return prompt
     .slice(from)
     .filter(({ role }) => role !== "tool")
     .map(({ role, content }) => {
@@ -202,5 +228,4 @@ function newMessages(prompt: CallOptions["prompt"], isFirst: boolean): { role: s
           : content.map((item) => (item.type === "text" ? item.text : `[${item.type}]`)).join("\n");
       return { role, content: Buffer.from(text.slice(0, SHOWN_LENGTH_MAX)).toString() };
     });
-  return messages.length > 0 ? messages : undefined;
 }

@@ -4,6 +4,7 @@ import type { GenericToolApprovalFunction, Tool, ToolApprovalConfiguration, Tool
 import { resolveToolApproval } from "ai/internal";
 import type { Duration } from "../duration.js";
 import type { Value } from "../json.js";
+import { currentTranscript } from "../transcript.js";
 import { givenInput, modelOutput, notice, validate } from "./edits.js";
 import type { Run } from "./run.js";
 import { pack, unpack } from "./values.js";
@@ -99,7 +100,10 @@ export function durableTools(
       const id = `${toolName}:${execution.toolCallId}`;
       const request = take(id, given);
       const input = await approved(toolName, id, request);
+      const label = run.label(toolName, execution.toolCallId);
+      run.executed.add(execution.toolCallId);
       const work = async () => {
+        currentTranscript()?.resultOf(label);
         let output: Value = await execute.call(tool, input, {
           ...execution,
           abortSignal: run.signal(execution.abortSignal),
