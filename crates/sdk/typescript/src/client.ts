@@ -164,6 +164,7 @@ export class Client {
       workflow: typeof target === "object" ? undefined : target,
       queue: typeof target === "object" ? target?.queue : undefined,
       labels: toEntries(options.labels ?? {}),
+      conversation: options.conversation,
       lock_key: options.lock,
       lock_limit: options.lock ? (options.lockLimit ?? 1) : 0,
       lock_hold_ms: Math.round(milliseconds(options.lockHold ?? 0, "lockHold")),

@@ -22,7 +22,7 @@ export function currentTask(): Task | undefined {
 }
 
 /** What the worker adds to a task. */
-type Supplied = Pick<Task, "input" | "canceled" | "progress"> & Sink;
+type Supplied = Pick<Task, "input" | "canceled" | "progress"> & { callConversation?: Link } & Sink;
 
 export function callHandler(handler: Handler, run: Run, supplied: Supplied): Promise<Ending> {
   const { assigned, parts } = run;

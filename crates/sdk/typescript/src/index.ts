@@ -6,6 +6,7 @@
  */
 
 export { Client, type ClientOptions } from "./client.js";
+export type { ChatMessage, Conversation, WaitingApproval } from "./conversation.js";
 export type { Duration } from "./duration.js";
 export { OrchestraError } from "./error.js";
 export { TaskFailed } from "./failure.js";

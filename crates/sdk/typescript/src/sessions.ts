@@ -13,6 +13,11 @@ export interface StartOptions {
    */
   key?: string;
   labels?: Record<string, string>;
+  /**
+   * The conversation in which the task of a queue takes a turn: its handler gets `task.history` and `task.state`. Turns
+   * run one at a time, but none waits behind a question to a person.
+   */
+  conversation?: string;
   /** Sessions with the same lock run one at a time, or as many at once as `lockLimit` says. */
   lock?: string;
   lockLimit?: number;

@@ -26,6 +26,7 @@ import { scopes } from "./order.js";
 import { Unsent } from "./output.js";
 import { Parking, RESULTS_MIN, type Run } from "./parking.js";
 import { type Ending, Parts } from "./parts.js";
+import { signaled } from "./promises.js";
 import { isLong, parseInSlices } from "./slices.js";
 import type { Handler } from "./task.js";
 import { type ToolDefinition, type ToolFunction, Tools } from "./tools.js";
@@ -368,7 +369,7 @@ export class Worker {
     } finally {
       end();
       canceled.removeEventListener("abort", abort);
-      this.#unanswered.delete(task);
+      if (this.#unanswered.get(task)?.ended === ended) this.#unanswered.delete(task);
     }
   }
 

@@ -8,6 +8,7 @@ from . import errors, http_types, types
 from .blocking import BlockingClient, BlockingHandle
 from .client import Client
 from .connection import Error
+from .conversation import Conversation, WaitingApproval
 from .durations import Duration
 from .failure import TaskFailed
 from .files import File
@@ -27,6 +28,7 @@ __all__ = [
     "BlockingHandle",
     "Budget",
     "Client",
+    "Conversation",
     "Decision",
     "Duration",
     "Error",
@@ -49,6 +51,7 @@ __all__ = [
     "Task",
     "TaskFailed",
     "Usage",
+    "WaitingApproval",
     "Worker",
     "current_task",
     "errors",

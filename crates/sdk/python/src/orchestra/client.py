@@ -75,6 +75,9 @@ class Client(Catalog):
         days after its end. For 24 hours after that, a repetition raises `IdempotencyKeyReused`. Without a key, only
         the client's own repetitions are recognized, and a router starts the session in the nearest region.
 
+        With `conversation`, the task of a `queue` takes a turn in the conversation of that name: its handler gets
+        `task.history` and `task.state`. Turns run one at a time, but none waits behind a question to a person.
+
         Sessions with the same `lock` run one at a time, or as many at once as `lock_limit` says. Each holds the lock
         for at least `lock_hold`, so no more of them begin within any such time. `priority` decides who goes
         first among those that wait for a lock or a worker: highest, high, normal, low or lowest. While tasks wait for a

@@ -22,6 +22,7 @@ class StartOptions(TypedDict, total=False):
     source: str
     key: str | None
     labels: Mapping[str, str] | None
+    conversation: str
     lock: str
     lock_limit: int
     lock_hold: Duration
@@ -60,6 +61,7 @@ async def start_request(workflow: str, input: object, options: StartOptions) -> 
         queue=options.get("queue"),
         input_json=await encode(input, "the input"),
         labels=options.get("labels"),
+        conversation=options.get("conversation"),
         lock_key=lock,
         lock_limit=options.get("lock_limit", 1) if lock else 0,
         lock_hold_ms=to_millis("lock_hold", options.get("lock_hold", 0), 32),

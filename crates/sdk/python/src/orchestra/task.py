@@ -11,8 +11,9 @@ from dataclasses import dataclass, field
 from typing import Any, NoReturn, ParamSpec, TypeVar, overload
 
 from . import processes
+from .conversation import Conversation, Link, unlinked
 from .durations import Duration
-from .failure import build, encode
+from .failure import TaskFailed, build, encode
 from .models import Returned, returned_model
 from .options import Part, Usage
 from .parts import Parts
@@ -74,6 +75,25 @@ class Task:
     resources: Resources = field(default_factory=Resources)
     """What the step declares that it needs. The SDK does not enforce it."""
     _write: Callable[[str], None] = field(default=lambda _: None, repr=False, compare=False)
+    conversation: Conversation | None = field(default=None, repr=False, compare=False)
+    """The conversation in which it takes a turn, if its start has named one."""
+    _call_conversation: Link = field(default=unlinked, repr=False, compare=False)
+
+    @property
+    def history(self) -> list[dict[str, Any]]:
+        """What was said in the conversation before this turn, with the calls of tools, as the messages of OpenAI's chat
+        completions. The input and the output of the task are added when it completes. Empty without a conversation."""
+        return self.conversation._history if self.conversation else []
+
+    @property
+    def state(self) -> dict[str, Any]:
+        """JSON that is kept with the conversation, at most 256 KiB. Change it in the handler, or in the tools of an
+        adapter. Changes are saved when the task completes, and before it asks a person. Other turns may run during
+        that question, and their changes are here afterwards."""
+        if self.conversation is None:
+            text = "`task.state` is kept with a conversation: start the task with `conversation=NAME`"
+            raise TaskFailed(text, code="no_conversation", permanent=True)
+        return self.conversation._visible_state()
 
     @property
     def in_part(self) -> bool:
@@ -188,7 +208,10 @@ class Task:
 
         A saved decision holds only for this very prompt and value. If either has changed, the person is asked again.
         """
-        return self._parts.suspend(question(name, prompt, value, timeout, returns))
+        return self._ask(question(name, prompt, value, timeout, returns))
+
+    def _ask(self, wait: Wait) -> Coroutine[Any, Any, Any]:
+        return self.conversation._ask(wait) if self.conversation else self._parts.suspend(wait)
 
     async def wait_any(self, *waits: Awaitable[_T]) -> tuple[int, _T]:
         """Waits for the first of several calls of :meth:`sleep`, :meth:`signal`, :meth:`call` and :meth:`ask`, and
@@ -200,4 +223,6 @@ class Task:
     async def renew(self, input: object) -> NoReturn:
         """Ends the handler, and lets the task start over with another input, without its saved results and with a new
         idempotency key. The session keeps its signals, and the number of the attempt stays the same."""
+        if self.conversation and not self.in_part:
+            await self.conversation._save_state("renew:state", by_name=True)
         await self._parts.renew(await encode(input, "the new input"))

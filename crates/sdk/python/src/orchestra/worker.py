@@ -23,7 +23,7 @@ from urllib.parse import urlsplit
 import grpc
 import grpc.aio
 
-from . import parking, pieces, processes, wire
+from . import conversation, parking, pieces, processes, wire
 from .cache import Cache
 from .connection import Connector, Error, check_urls, close
 from .failure import TaskFailed, cut, describe
@@ -355,6 +355,9 @@ class Worker:
 
     async def _ask(self, task: str, request: wire.FromWorker) -> Any:
         """Sends a request of a task, also to later nodes, and returns the answer."""
+        # A part may ask its conversation while another one is saved, and an answer names only the task.
+        while (earlier := self._unanswered.get(task)) and not earlier[1].done():
+            await asyncio.wait([earlier[1]])
         if task not in self._running:
             raise asyncio.CancelledError
         self._bills[task].note_sent(request.save)
@@ -364,7 +367,14 @@ class Worker:
         try:
             return await answer
         finally:
-            self._unanswered.pop(task, None)
+            if self._unanswered.get(task, (None, None))[1] is answer:
+                del self._unanswered[task]
+
+    async def _call_conversation(self, loop: asyncio.AbstractEventLoop, task: str, call: dict[str, str]) -> str:
+        """Works in any thread. If the caller is canceled, the answer must still not pass for that of a later save."""
+        asking = self._ask(task, wire.FromWorker(save={"task": task, "conversation": call}))
+        saved: wire.Saved = await asyncio.shield(asyncio.wrap_future(asyncio.run_coroutine_threadsafe(asking, loop)))
+        return saved.conversation_json
 
     async def _save(self, save: wire.Save) -> dict[str, Any] | None:
         """Saves results of a task, and returns why that is impossible, if so."""
@@ -419,7 +429,8 @@ class Worker:
         def make_parts(journal: Journal, timeout: float | None) -> Parts:
             return Parts(assigned.id, journal, self._save, what, timeout, self._concurrent_waits, bill.add)
 
-        task = await new_task(assigned, saved, make_parts, _report=report, _write=output.write)
+        link = functools.partial(self._call_conversation, loop)
+        task = await new_task(assigned, saved, make_parts, _report=report, _call_conversation=link, _write=output.write)
         handler = functools.partial(call_handler, self._handlers[task.queue], task)
         if len(saved) < parking.RESULTS_MIN:
             return await task._parts.handle(handler)
@@ -454,6 +465,8 @@ async def new_task(
 
 async def call_handler(handler: Handler, task: Task) -> Any:
     current.set(task)
+    if task._parts.journal.has(conversation.OPENING):
+        return await conversation.take_turn(task, lambda: processes.call(task.id, handler, task))
     return await processes.call(task.id, handler, task)
 
 

@@ -117,7 +117,7 @@ async def _decide(task: Task, request: Request, call: ToolCall, terms: Terms) ->
     while True:
         asking = question(f"approve:{name}", note + prompt, arguments, terms.timeout)
         try:
-            decision = await task._parts.suspend(replace(asking, by_name=bool(request.key)))
+            decision = await task._ask(replace(asking, by_name=bool(request.key)))
         except TimeoutError:
             request.verdict = Verdict("Nobody has approved this call in time.")
             return request.verdict

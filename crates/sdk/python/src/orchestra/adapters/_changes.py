@@ -60,6 +60,8 @@ _owners: dict[int, tuple[object, ref[object]]] = {}
 
 async def record(task: Task, part: Part, work: _calls.Work, roots: Roots) -> Any:
     """Runs a part. When a later run gets its result or its exception, `roots` are changed as the part has done."""
+    if task.conversation is not None:
+        roots = {**roots, "task.state": task.conversation._state}
     call = _Call(task, part, roots)
     try:
         result = await _calls.record(task, part, lambda: call.run(work))
@@ -81,6 +83,8 @@ class _Call:
 
     async def run(self, work: _calls.Work) -> Any:
         self._ended, watches = asyncio.get_running_loop().create_future(), {}
+        if self._task.conversation is not None:
+            self._task.conversation._watched.add(self._task._parts._scope())
         with _lock:
             for key, root in self._roots.items():
                 watch = watches[key] = self._scope.watches.get(id(root)) or _Watch(Snapshot(root))
