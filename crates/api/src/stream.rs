@@ -36,7 +36,8 @@ pub struct StreamItem {
     /// To resume after. A server-sent event has it beside its data.
     #[serde(skip)]
     pub id: String,
-    /// `delta`, `reset`, `committed`, `tool_called`, `tool_result`, `approval_requested`, `approval_decided` or `ended`.
+    /// `delta`, `reset`, `committed`, `tool_called`, `tool_result`, `approval_requested`, `approval_decided` or
+    /// `ended`.
     pub r#type: Cow<'static, str>,
     /// The path of the step. A `reset` without one discards everything, and the stream begins again.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -51,6 +51,7 @@ BREAKS = (
     Break("Store the value elsewhere, and keep its key there"),
     Break("Call `run_graph`, and use `interrupt`"),
     Break("Build your dataclass from it"),
+    Break("Read the deltas that have an `agent`"),
     Break("Remove your `report_usage` for them"),
 )
 

@@ -192,3 +192,6 @@ impl<'a, R: Read> Facts<'a, R> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -8,6 +8,7 @@ import { Json, Prose, Value } from '../components/values';
 import { count, ms, plural, time, took, usd } from '../format';
 import { isObject } from '../json';
 import { sessionLink } from '../location';
+import type { Written } from './live';
 import { beganAt, partName, type SessionEvent, type SessionStore, type Step, stepName, useSession } from './store';
 import { Failed, Fold, Labelled, Message, ToolCall, ToolUsed, Turn } from './turns';
 
@@ -72,6 +73,7 @@ function stepsOfCall({ store, step }: StepProps, turn: number, place: number): S
 
 function Called({ store, depth, step, event }: EventProps): JSX.Element | null {
   const call = store.call(event.seq);
+  // The tools of a handler are shown as its parts.
   const saved = event.type === 'result_saved' ? event.data.output : undefined;
   if (!call) return call === null ? null : <p class="quiet loading">Loading …</p>;
   // A lone task has nothing to add to the result, unless it has had trouble or is still going on.
@@ -84,7 +86,7 @@ function Called({ store, depth, step, event }: EventProps): JSX.Element | null {
   const wholeUrl = withQuery(`${store.url}/calls`, { from: event.seq, limit: 1, full: true });
   return (
     <Turn call={call} wholeUrl={wholeUrl} saved={saved}>
-      {call.tool_calls.map((use, place) => {
+      {(saved === undefined ? call.tool_calls : []).map((use, place) => {
         const steps = stepsOfCall({ store, depth, step }, event.data.turn ?? 0, place);
         const [first, last] = [steps[0], steps.at(-1)];
         const isPlain = steps.length === 1 && steps.every(isPlainWork);
@@ -168,8 +170,21 @@ function Happened({ isTerse, ...props }: EventProps & { isTerse?: boolean }): JS
   );
 }
 
-function Live({ store, step }: StepProps): JSX.Element | null {
-  const { reasoning, text, output, committed } = store.live.steps.get(step.id) ?? {};
+// Each call that a handler makes has a path of its own in the stream.
+function Live(props: StepProps): JSX.Element {
+  const { id } = props.step;
+  const own = [...props.store.live.steps].filter(([path, { call }]) => path === id || path === `${id}/${call}`);
+  return (
+    <>
+      {own.map(([path, written]) => (
+        <Writing key={path} {...props} written={written} />
+      ))}
+    </>
+  );
+}
+
+function Writing({ store, step, written }: StepProps & { written: Written }): JSX.Element | null {
+  const { reasoning, text, output, committed } = written;
   const event = store.eventsOf(step).find(({ seq }) => seq === committed);
   // A text that is final stays until its call has been read.
   const isReplaced = event && (!hasCall(event) || store.call(event.seq) !== undefined);

@@ -4,9 +4,9 @@ import { messages, type Position, pause } from '../api';
 import { refresh, whileVisible } from '../load';
 
 type Kind = 'reasoning' | 'text' | 'output';
-type Item = { type: string; step?: string; kind?: Kind; text?: string; seq?: number };
+type Item = { type: string; step?: string; kind?: Kind; text?: string; seq?: number; call?: string };
 // `committed` is the event that has made the texts final.
-export type Written = Partial<Record<Kind, string>> & { committed?: number };
+export type Written = Partial<Record<Kind, string>> & { committed?: number; call?: string };
 
 // How many characters are kept of the end of each text, and how many steps whose text is final.
 const TAIL_MAX = 16_000;
@@ -71,7 +71,7 @@ export class LiveText {
     this.position = {};
   }
 
-  private apply({ type, step: path, kind, text, seq }: Item): void {
+  private apply({ type, step: path, kind, text, seq, call }: Item): void {
     if (type === 'ended') this.position.isOver = true;
     if (type === 'ended' || type === 'committed') refreshSoon();
     if (path === undefined) {
@@ -83,7 +83,8 @@ export class LiveText {
     const open = step?.committed === undefined ? step : undefined;
     if (type === 'delta' && kind) {
       const joined = (open?.[kind] ?? '') + text;
-      this.steps.set(path, { ...open, [kind]: joined.length > TAIL_MAX ? `…${joined.slice(-TAIL_MAX)}` : joined });
+      const tail = joined.length > TAIL_MAX ? `…${joined.slice(-TAIL_MAX)}` : joined;
+      this.steps.set(path, { ...open, call, [kind]: tail });
     } else if (type === 'reset' && open) {
       if (kind) delete open[kind];
       else this.steps.delete(path);
