@@ -107,7 +107,7 @@ export class OfflineRun {
 
   /** A handler that only waits is left as it is. Any other is canceled, so that it releases what it holds. */
   async close(): Promise<void> {
-    if (this.held.length === 0 && !this.parts.hasAbandoned) return;
+    if (this.#controller.signal.aborted || (this.held.length === 0 && !this.parts.hasAbandoned)) return;
     this.#controller.abort();
     await this.parts.resume();
   }

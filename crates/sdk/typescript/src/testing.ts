@@ -1,4 +1,4 @@
-/** A real node for the tests of your own handlers and workflows, with any test runner. */
+/** For your tests, with any test runner: `runHandler` needs no node, and `TestNode` is a real one. */
 
 import { type ChildProcess, spawn } from "node:child_process";
 import { once } from "node:events";
@@ -12,6 +12,10 @@ import { type Duration, milliseconds } from "./duration.js";
 import type { SessionHandle } from "./handle.js";
 import type { WaitOptions } from "./sessions.js";
 import type { Worker } from "./worker.js";
+
+export { ReplayDiffers } from "./differences.js";
+export { type HandlerRun, type RunHandlerOptions, runHandler } from "./handler-runs.js";
+export type { Decide, Signal } from "./script.js";
 
 const START_MS = 60_000;
 const POLL_MS = 20;

@@ -8,7 +8,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Coroutine
 from dataclasses import dataclass, replace
-from functools import partial
 from typing import Any
 
 from . import journal, wire
@@ -60,6 +59,8 @@ class Run:
         self.saved = list(assigned.saved)
         """All results that the run knows."""
         self.calls: list[Call] = []
+        self.error: Exception | None = None
+        """What the handler has raised."""
         self.may_begin: Callable[[Call], bool] = lambda _: True
         """Is asked about each part without a saved result."""
         self.note_call: Callable[[Call], None] = lambda _: None
@@ -93,7 +94,7 @@ class Run:
         parts = self.task._parts
         if self._ended is None:
             parts.allow_parking()
-            self._ended = asyncio.create_task(parts.handle(partial(call_handler, self._handler, self.task)))
+            self._ended = asyncio.create_task(parts.handle(self._handle))
         await asyncio.wait([self._ended, parts.parked], return_when=asyncio.FIRST_COMPLETED)
         return wire.Outcome(**(parts.parked.result() if parts.parked.done() else self._ended.result()))
 
@@ -114,6 +115,13 @@ class Run:
             self._ended.cancel()
         await asyncio.wait([self._ended])
 
+    async def _handle(self) -> Any:
+        try:
+            return await call_handler(self._handler, self.task)
+        except Exception as error:
+            self.error = error
+            raise
+
     async def _save(self, save: wire.Save) -> None:
         # As with a node, whatever else is ready runs before the answer.
         await asyncio.sleep(0)
@@ -121,7 +129,7 @@ class Run:
 
 
 class _Parts(Parts):
-    """Its methods return the coroutines of `Parts`, since the stored names of branches depend on what those are called."""
+    """Its methods return the coroutines of `Parts`, because the stored names of branches depend on their names."""
 
     def __init__(self, run: Run, *arguments: Any) -> None:
         super().__init__(*arguments)

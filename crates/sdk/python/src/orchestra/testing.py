@@ -1,4 +1,4 @@
-"""A real node for the tests of your workflows and handlers, on which time can be skipped."""
+"""For your tests: :func:`run_handler` needs no node, and :class:`Node` is a real one on which time can be skipped."""
 
 from __future__ import annotations
 
@@ -18,8 +18,25 @@ from pathlib import Path
 from . import wire
 from .blocking import BlockingClient, LoopThread
 from .client import Client
+from .differences import ReplayDiffers
 from .durations import Duration, to_millis
+from .handler_runs import HandlerRun, SavedPart, arun_handler, run_handler
+from .script import Child, Decide, Question, Signal
 from .worker import Worker
+
+__all__ = [
+    "Child",
+    "Decide",
+    "HandlerRun",
+    "Node",
+    "Question",
+    "ReplayDiffers",
+    "SavedPart",
+    "Signal",
+    "SkippingClient",
+    "arun_handler",
+    "run_handler",
+]
 
 # In seconds.
 _START_TIMEOUT, _LEAVE_TIMEOUT = 120.0, 0.5

@@ -1,0 +1,120 @@
+"""Tests of handlers that need no node."""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+import uuid
+from collections.abc import Callable, Coroutine, Iterable, Mapping
+from dataclasses import dataclass, field
+from typing import Any, Literal, ParamSpec, TypeVar
+
+from . import differences, script, wire
+from .durations import Duration
+from .failure import encode
+from .rehearsal import Rehearsal
+from .script import Child, Decide, Question, Script, Signal
+from .values import from_json
+from .worker import Handler
+
+_P = ParamSpec("_P")
+_T = TypeVar("_T")
+
+# A handler that starts over so often without a wait would probably go on for ever.
+_RENEWALS_MAX = 1000
+
+
+@dataclass(frozen=True)
+class SavedPart:
+    name: str
+    """As it is stored."""
+    kind: str
+    """`model`, `tool` or empty."""
+    input: Any
+    output: Any
+    """`None` if it has failed."""
+
+
+@dataclass
+class HandlerRun:
+    """What a handler has done in :func:`run_handler`."""
+
+    waiting: list[str] = field(default_factory=list)
+    """What it still waits for at the end of the script, in words. Empty if it has returned."""
+    parts: list[SavedPart] = field(default_factory=list)
+    questions: list[Question] = field(default_factory=list)
+    children: list[Child] = field(default_factory=list)
+    text: str = ""
+    """What it has written to its stream, with the answers of its models."""
+    elapsed: float = 0
+    """The seconds that its waits have skipped."""
+    _output: Any = None
+
+    @property
+    def output(self) -> Any:
+        """What it has returned, after a pass through JSON."""
+        if self.waiting:
+            raise AssertionError(f"the handler has no output: it waits for {' and '.join(self.waiting)}")
+        return self._output
+
+
+async def arun_handler(
+    handler: Handler,
+    input: object = None,
+    *,
+    signals: Iterable[Signal | tuple[str, object]] = (),
+    decisions: Iterable[Decide | Literal["approve", "reject"]] = (),
+    children: Mapping[str, object] | None = None,
+    until: Duration | None = None,
+    replay_after_each_part: bool = True,
+    concurrent_waits: bool = False,
+) -> HandlerRun:
+    """Runs a handler in this process, until it ends or waits for something that the script does not have.
+
+    `signals` and `decisions` are used in their order. `children` has, for each workflow or queue, the output, an
+    exception, or a function of the input. Time jumps to whatever is next, but not beyond `until`. What the handler
+    leaves of the script is an `AssertionError`. If it fails, there is no retry, and this raises `TaskFailed`.
+
+    Unless `replay_after_each_part` is false, the handler is replayed after each of its first 200 parts and waits, and
+    at its end. That calls no part's function again. :class:`ReplayDiffers` is raised if a replay makes other calls,
+    gives them other values, or has another end.
+    """
+    if not callable(handler):
+        raise TypeError(f"expected a handler, which is a function that takes a task, got {handler!r:.200}")
+    world = Script(signals, decisions, children or {}, until)
+    run, texts, session = HandlerRun(questions=world.questions, children=world.started), list[str](), uuid.uuid4().hex
+    input_json, renewals = await encode(input, "the input"), 0
+    while True:
+        options = {"replays": replay_after_each_part, "concurrent_waits": concurrent_waits}
+        rehearsal = Rehearsal(handler, input_json, world, texts.append, session=session, **options)
+        outcome = await rehearsal.play()
+        run.parts += [await _saved_part(result) for result in rehearsal.saved if world.is_part(result)]
+        if not outcome.HasField("renew_json"):
+            break
+        input_json, renewals = outcome.renew_json, 0 if world.renew() else renewals + 1
+        if renewals > _RENEWALS_MAX:
+            raise AssertionError(f"the handler has started over {_RENEWALS_MAX} times without a wait")
+    run.waiting = [script.describe(wait) for wait in outcome.waits.waits]
+    run._output = await from_json(outcome.output_json or "null")
+    run.text, run.elapsed = "".join(texts), world.now_ms / 1000
+    if unused := world.unused():
+        raise AssertionError(f"the handler {differences.ending(outcome)}, and has not used {', '.join(unused)}")
+    return run
+
+
+async def _saved_part(result: wire.SavedResult) -> SavedPart:
+    input, output = await from_json(result.part.input_json or "null"), await from_json(result.output_json or "null")
+    return SavedPart(result.name, result.part.kind, input, output)
+
+
+def _blocking(function: Callable[_P, Coroutine[Any, Any, _T]]) -> Callable[_P, _T]:
+    @functools.wraps(function, assigned=("__module__", "__doc__", "__annotations__"))
+    def run_handler(*args: _P.args, **kwargs: _P.kwargs) -> _T:
+        if asyncio._get_running_loop() is not None:
+            raise RuntimeError("run_handler() would block the event loop: await arun_handler()")
+        return asyncio.run(function(*args, **kwargs))
+
+    return run_handler
+
+
+run_handler = _blocking(arun_handler)
