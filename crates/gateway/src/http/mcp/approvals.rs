@@ -15,6 +15,15 @@ use crate::rights;
 const SHOWN_BYTES_MAX: usize = 64 << 10;
 /// Number of hexadecimal digits of a seal.
 pub(super) const SEAL_LEN: usize = 32;
+/// The errors of a decision on an approval that was waiting a moment ago: somebody else was faster, its time is over,
+/// it was withdrawn, or an earlier answer has ended the session. The other answers still count.
+const TOO_LATE: [&api::Code; 5] = [
+    error::ALREADY_DECIDED,
+    error::ALREADY_ENDED,
+    error::APPROVAL_CHANGED,
+    error::NOT_AWAITING_APPROVAL,
+    error::NOT_FOUND,
+];
 
 /// A step that waits for an approval, and whose value a form can show.
 pub(super) struct Approval {
@@ -71,11 +80,16 @@ impl Approval {
 
 impl Exchange {
     pub(super) async fn waits(&self, id: SessionId, row: &SessionRow) -> Result<Waits> {
-        let mut waits = Waits::default();
-        waits.words.extend(row.paused().map(|_| "it has paused at a limit of its budget".to_owned()));
-        if row.waiting == 0 {
-            return Ok(waits);
+        let mut waits = if row.waiting == 0 { Waits::default() } else { self.pending(id, row).await? };
+        if row.paused().is_some() {
+            waits.words.insert(0, "it has paused at a limit of its budget".to_owned());
         }
+        Ok(waits)
+    }
+
+    /// What the pending steps wait for. The questions of a task stay open while it works on the answer to another.
+    async fn pending(&self, id: SessionId, row: &SessionRow) -> Result<Waits> {
+        let mut waits = Waits::default();
         let described = self.gateway.sessions.reads.describe(&self.caller.tenant, id, StepId::default());
         for step in described.await?.pending {
             waits.needs_person |= step.approval;
@@ -103,7 +117,7 @@ impl Exchange {
         answer: impl Fn(&Approval) -> Option<&'a Value>,
     ) -> Result<()> {
         let (id, row) = (session.id, session.row().await?);
-        let Waits { own, others, .. } = self.waits(id, &row).await?;
+        let Waits { own, others, .. } = self.pending(id, &row).await?;
         for approval in own.into_iter().chain(others) {
             let Some(decision) = answer(&approval).map(decision).transpose()? else { continue };
             let target = ApprovalRef { step: Some(&approval.path), digest: Some(&approval.digest) };
@@ -111,8 +125,7 @@ impl Exchange {
             let deciding =
                 self.gateway.sessions.approvals.approve(&self.caller.tenant, id, target, decision, None);
             match self.act(Operation::ApproveStep, Some(id), deciding).await {
-                // Somebody else was faster, or an earlier answer has ended the session.
-                Err(late) if [error::ALREADY_DECIDED, error::ALREADY_ENDED].contains(&late.code) => {}
+                Err(late) if TOO_LATE.contains(&late.code) => {}
                 decided => decided?,
             }
         }
