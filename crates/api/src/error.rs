@@ -52,6 +52,7 @@ codes! {
     ID_REUSED = "id_reused", 409, "The session id has already been used for a different session.";
     LOCKED = "locked", 409, "The lock that the session needs is held. The detail names the session that got it last. Repeat the request later.";
     ALREADY_ENDED = "already_ended", 409, "The session has ended.";
+    UPDATE_REFUSED = "update_refused", 409, "The handler of the session has refused the update. The detail is its reason.";
     NOT_FAILED = "not_failed", 409, "Only a failed session can be retried.";
     NOT_ENDED = "not_ended", 409, "Only a session that has ended can be deleted. Cancel it first.";
     NOT_PAUSED = "not_paused", 409, "Only a session that has paused or failed at a limit of its budget can be resumed.";

@@ -37,6 +37,8 @@ pub enum Feature {
     StoppedCalls,
     /// A part of a task has [items](crate::PartItem), and streams report calls, tools and approvals.
     PartItems,
+    /// A task replies to updates, publishes values, withdraws its questions, and asks people of a role.
+    Updates,
     /// A workflow has a duration such as `1.5m`. Nodes read parts of a stored source again.
     FractionalDurations,
     /// The [`ledger`](crate::ledger), the charges of calls, the accounts of sessions, and loops that repair.
@@ -64,6 +66,7 @@ impl Feature {
             | Self::RaisedRetries
             | Self::StoppedCalls
             | Self::PartItems
+            | Self::Updates
             | Self::FractionalDurations
             | Self::Ledger
             | Self::World

@@ -31,7 +31,8 @@ impl EventData {
             self,
             Self::SessionStarted { keys: Some(_), .. } | Self::SessionImported { inherits: true, .. }
         ) || self.report().is_some_and(|report| report.calls.iter().any(|call| call.charge.is_some()))
-            || matches!(self, Self::ResultSaved { saved, .. } if !saved.items().is_empty())
+            || matches!(self, Self::ResultSaved { saved, .. } if !saved.items().is_empty() || saved.subject().is_some())
+            || matches!(self, Self::WaitOpened(wait) if wait.role.is_some())
     }
 }
 

@@ -69,6 +69,7 @@ mod tables;
 mod tally;
 mod tenant;
 mod token;
+mod updates;
 mod waits;
 pub mod world;
 
@@ -152,6 +153,9 @@ pub use tenant::{
     Quota, QuotaLimits, TenantRow, TenantStatus, TenantUpdate, read_tenant, tenant_ranges, tenant_rows,
 };
 pub use token::{TOKENS_PER_TENANT_MAX, Token, TokenId, TokenRow, TokenUpdate, read_token, read_tokens};
+pub use updates::{
+    UpdateReply, is_reserved_signal, published, read_update_reply, update_name, update_signal,
+};
 pub use waits::{NewWait, OpenWait, Opening, WaitKind};
 
 /// JSON text, stored but never parsed by the machine, or the manifest of a large one: see [`is_chunked`].

@@ -77,6 +77,13 @@ pub const APPROVER_BYTES_MAX: usize = 2 << 10;
 /// Buffered signals per session, not yet consumed by a step.
 pub const BUFFERED_SIGNALS_MAX: u32 = 1_000;
 
+/// Bytes of the name of an update or of a published value.
+pub const UPDATE_NAME_BYTES_MAX: usize = 64;
+/// Names that a session may publish.
+pub const PUBLISHED_MAX: usize = 64;
+/// Bytes of a published value.
+pub const PUBLISHED_BYTES_MAX: usize = 64 * 1024;
+
 /// Timers fired per command. Bounds the cost of one log entry.
 pub const TIMERS_PER_COMMAND: usize = 256;
 

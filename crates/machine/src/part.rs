@@ -19,6 +19,8 @@ pub struct Part {
     pub report: Option<Report>,
     /// What has happened in it, in order. Since feature level 5.
     pub items: Vec<PartItem>,
+    /// What a part of the kinds [`Part::WITH_SUBJECT`] is about. Since feature level 5.
+    pub subject: String,
 }
 
 /// An answer of a model, a call of a tool or its result, without the wrapping of a framework.
@@ -70,13 +72,25 @@ impl Part {
     pub const STATE: &'static str = "state";
     /// The kind of the result that says what a turn adds to its conversation when it completes.
     pub const TURN: &'static str = "turn";
+    /// The kind of the reply to an update, whose id is its subject.
+    pub const REPLY: &'static str = "reply";
+    /// The same for the reason why an update is refused.
+    pub const REFUSAL: &'static str = "refusal";
+    /// The kind of a value that is published under its subject.
+    pub const PUBLISHED: &'static str = "published";
+    /// The kind of a result that closes the task's question whose name is its subject.
+    pub const WITHDRAWAL: &'static str = "withdrawal";
+    /// The kinds that have a subject.
+    pub const WITH_SUBJECT: [&'static str; 4] =
+        [Self::REPLY, Self::REFUSAL, Self::PUBLISHED, Self::WITHDRAWAL];
 
     /// Size of its values and texts, in bytes.
     #[must_use]
     pub fn content_len(&self) -> usize {
         let names = self.report.as_ref().map_or(0, |report| 2 * (report.provider.len() + report.model.len()));
         let values: usize = self.input.iter().chain(&self.failure_data).map(Value::len).sum();
-        values + self.kind.len() + names + self.items.iter().map(PartItem::content_len).sum::<usize>()
+        let items: usize = self.items.iter().map(PartItem::content_len).sum();
+        values + self.kind.len() + self.subject.len() + names + items
     }
 }
 

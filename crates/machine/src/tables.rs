@@ -44,7 +44,8 @@ pub enum Key {
     Pending(SessionId, StepId),
     /// A step waiting for a signal of this name.
     Listener(SessionId, String, StepId),
-    /// A buffered signal that no step has consumed yet.
+    /// A buffered signal that no step has consumed yet. Under a reserved name, the event with the reply to an update or
+    /// with a published value.
     Signal(SessionId, String, Seq),
     /// The id of a signal or of a repeatable request, for deduplication.
     SignalId(SessionId, u128),

@@ -32,6 +32,8 @@ pub struct NewWait {
     pub title: String,
     /// The value of a question.
     pub value: Option<Value>,
+    /// The role of those who may decide a question. Since feature level 5.
+    pub role: Option<String>,
 }
 
 impl NewWait {

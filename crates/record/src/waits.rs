@@ -20,6 +20,7 @@ pub(super) fn encode_part(part: &Part) -> Box<storage::Part> {
         failure_data: part.failure_data.clone(),
         report: part.report.as_ref().map(report),
         items: part.items.iter().cloned().map(encode_item).collect(),
+        subject: part.subject.clone(),
     })
 }
 
@@ -34,9 +35,9 @@ fn decode_item(item: storage::PartItem) -> PartItem {
 }
 
 pub(super) fn decode_part(part: storage::Part) -> Result<Box<Part>, Error> {
-    let storage::Part { kind, input, duration_ms, failure_data, report, items } = part;
+    let storage::Part { kind, input, duration_ms, failure_data, report, items, subject } = part;
     let (report, items) = (to_report(report)?.map(|of| *of), items.into_iter().map(decode_item).collect());
-    Ok(Box::new(Part { kind, input, duration_ms, failure_data, report, items }))
+    Ok(Box::new(Part { kind, input, duration_ms, failure_data, report, items, subject }))
 }
 
 fn encode_kind(kind: &WaitKind) -> storage::WaitKind {
@@ -59,13 +60,13 @@ fn decode_kind(kind: Option<storage::WaitKind>) -> Result<WaitKind, Error> {
 }
 
 pub(super) fn encode_new(wait: &NewWait) -> storage::NewWait {
-    let NewWait { name, kind, for_ms, title, value } = wait.clone();
-    storage::NewWait { name, kind: Some(encode_kind(&kind)), for_ms, title, value }
+    let NewWait { name, kind, for_ms, title, value, role } = wait.clone();
+    storage::NewWait { name, kind: Some(encode_kind(&kind)), for_ms, title, value, role }
 }
 
 pub(super) fn decode_new(wait: storage::NewWait) -> Result<NewWait, Error> {
-    let storage::NewWait { name, kind, for_ms, title, value } = wait;
-    Ok(NewWait { name, kind: decode_kind(kind)?, for_ms, title, value })
+    let storage::NewWait { name, kind, for_ms, title, value, role } = wait;
+    Ok(NewWait { name, kind: decode_kind(kind)?, for_ms, title, value, role })
 }
 
 pub(super) fn encode_opening(opening: &Opening) -> Box<storage::Opening> {

@@ -49,6 +49,7 @@ mod steering;
 pub mod streams;
 mod times;
 mod tokens;
+pub mod updates;
 pub mod upkeep;
 mod waits;
 mod workflows;

@@ -24,6 +24,7 @@ use crate::{
     starts::{Gate, Overload, Starts, Turns},
     steering::Steering,
     streams::Streams,
+    updates::Updates,
     waits::WaitLimit,
     workflows::Workflows,
 };
@@ -59,6 +60,8 @@ pub struct Sessions {
     pub large_values: LargeValues,
     /// Signals, cancels, retries, resumes and deletes them.
     pub steering: Arc<Steering>,
+    /// Updates with their replies, and published values.
+    pub updates: Updates,
     /// The inbox, and decisions.
     pub approvals: Approvals,
     /// Exports, imports and forks.
@@ -115,6 +118,7 @@ impl Sessions {
             stream_limit: wait_limit.separate(),
             stopping: stopping.clone(),
         });
+        let updates = Updates::new(&store, &wait_limit, &stopping);
         let attended = Arc::new(AttendedSessions {
             shards: shards.clone(),
             store: store.clone(),
@@ -160,6 +164,7 @@ impl Sessions {
             starts,
             reads,
             steering,
+            updates,
             streams,
             attended,
             openai,

@@ -25,7 +25,10 @@ pub(crate) const TEXT_BYTES_MAX: usize = 16 << 10;
 /// What a waiting step waits for, given the signal and the approval that it needs.
 pub(crate) fn waits_for((signal, approval): (Option<&str>, bool), until: Option<Timestamp>) -> String {
     let what = match signal {
-        Some(name) => format!("signal `{name}`"),
+        Some(name) => match machine::update_name(name) {
+            Some(name) => format!("update `{name}`"),
+            None => format!("signal `{name}`"),
+        },
         None if approval => "an approval".to_owned(),
         None => "its timer".to_owned(),
     };
@@ -57,14 +60,16 @@ pub(crate) fn needs(
     let Some(node) = definition.nodes.get(usize::from(step.node)) else { return (None, false) };
     match &node.kind {
         NodeKind::Wait(Wait::Signal { name, .. }) => (Some(name.clone()), false),
-        NodeKind::Wait(Wait::Approval { .. }) => (None, true),
+        // Until then its `when` may skip it, and no decision is accepted.
+        NodeKind::Wait(Wait::Approval { .. }) => (None, row.status == StepStatus::Waiting),
         NodeKind::Task { .. } if row.status == StepStatus::Waiting => {
             let StepDetail::Saved { last, .. } = row.detail else { return (None, false) };
             match view.event(id, last).map(|event| event.data) {
                 Some(EventData::TaskSuspended { signal, .. }) => (signal, false),
                 _ => {
-                    let signal = |kind: &WaitKind| {
-                        if let WaitKind::Signal(name) = kind { Some(name.clone()) } else { None }
+                    let signal = |kind: &WaitKind| match kind {
+                        WaitKind::Signal(name) if !machine::is_reserved_signal(name) => Some(name.clone()),
+                        _ => None,
                     };
                     (row.waits.iter().find_map(|wait| signal(&wait.kind)), false)
                 }
@@ -219,7 +224,7 @@ fn with_approver(mut data: Value, approver: Option<&Approver>) -> Value {
 }
 
 /// A value of the event `seq`.
-fn parse_stored(value: &Bytes, seq: Seq) -> Value {
+pub(crate) fn parse_stored(value: &Bytes, seq: Seq) -> Value {
     match machine::is_chunked(value) {
         true => large_values::placeholder(seq),
         false => serde_json::from_slice::<Value>(value).unwrap_or(Value::Null),
@@ -249,6 +254,9 @@ fn wait_json(wait: &NewWait, event: &machine::Event) -> Value {
         }
         WaitKind::Child(child) => json!({"child": child.to_string(), "workflow": wait.title, "again": false}),
     };
+    if let Some(role) = &wait.role {
+        json["role"] = role.as_str().into();
+    }
     json["name"] = wait.name.as_str().into();
     json["until"] = wait.until(event.at).map(|at| at.to_string()).into();
     json

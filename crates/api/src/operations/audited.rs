@@ -43,6 +43,7 @@ impl Operation {
             | Self::CreateEmbeddings
             | Self::ServeMcp
             | Self::SignalSession
+            | Self::UpdateSession
             | Self::ContinueImport
             | Self::WriteRecords
             | Self::DeleteRecord

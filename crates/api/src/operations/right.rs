@@ -42,7 +42,7 @@ rights! {
     StatusRead = "status.read", Tenant, "See whether the node is ready, and one's own roles and rights.";
     SessionsRead = "sessions.read", Tenant, "Read sessions, their events, values and calls, and the inbox.";
     SessionsStart = "sessions.start", Tenant, "Start sessions, and wait for their output.";
-    SessionsSignal = "sessions.signal", Tenant, "Send signals.";
+    SessionsSignal = "sessions.signal", Tenant, "Send signals and updates, and read the replies to those.";
     SessionsCancel = "sessions.cancel", Tenant, "Cancel sessions.";
     SessionsRetry = "sessions.retry", Tenant, "Retry failed sessions.";
     SessionsFork = "sessions.fork", Tenant, "Fork sessions, with the approvals that they have had.";

@@ -156,6 +156,10 @@ operations! {
     SignalSession: Api, SessionsSignal,
         http(POST "/v1/sessions/{id}/signal", Session, WithKey, Timed)
         grpc(SessionService.SignalSession, Session, Never, Timed);
+    UpdateSession: Api, SessionsSignal,
+        http(POST "/v1/sessions/{id}/update", Session, WithKey, Counted);
+    GetPublished: Api, SessionsRead,
+        http(GET "/v1/sessions/{id}/published", Session, Read, Timed);
     ApproveStep: Api, SessionsApprove,
         http(POST "/v1/sessions/{id}/approve", Session, WithKey, Timed)
         grpc(SessionService.ApproveStep, Session, Never, Timed);

@@ -5,6 +5,7 @@ mod pauses;
 mod requests;
 mod responses;
 mod start;
+mod updates;
 
 use serde_json::Value;
 
@@ -24,6 +25,7 @@ pub use self::{
         BATCH_STARTS_MAX, BatchRequest, BatchResult, BatchResults, StartQuery, StartRequest, StartResponse,
         Started, WAIT_MS_MAX, check_batch, durability,
     },
+    updates::{PUBLISHED, Published, UPDATE, UpdateQuery, UpdateRequest, Updated},
 };
 use crate::{
     endpoint::{Describe, Done, Endpoint},
@@ -40,6 +42,8 @@ pub(crate) const ENDPOINTS: &[&dyn Describe] = &[
     &DESCRIBE,
     &AUDIT,
     &SIGNAL,
+    &UPDATE,
+    &PUBLISHED,
     &CANCEL,
     &RETRY,
     &RESUME,

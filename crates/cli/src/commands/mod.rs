@@ -55,6 +55,7 @@ pub(crate) mod tenants;
 pub(crate) mod test;
 pub(crate) mod token;
 pub(crate) mod up;
+mod updates;
 mod vendors;
 pub(crate) mod workers;
 mod workflow_diff;

@@ -20,6 +20,7 @@ use super::{
     save::{SaveArgs, save},
     search::{FilterArgs, search},
     selection::Selection,
+    updates::{self, UpdateArgs},
 };
 use crate::{
     Remote,
@@ -135,6 +136,20 @@ pub(crate) enum Command {
         /// Add a file, such as a PDF or a picture, to the payload as the field NAME. May be repeated.
         #[arg(long = "file", value_name = "NAME=PATH", value_parser = Attachment::parse)]
         files: Vec<Attachment>,
+        /// Idempotency key. A repetition with the same key sends nothing.
+        #[arg(long)]
+        key: Option<String>,
+        #[command(flatten)]
+        remote: Remote,
+    },
+    /// Send the handler of a session a request, and print its reply.
+    Update(UpdateArgs),
+    /// Show the values that a session has published, without waking its handler.
+    Published {
+        /// Session id.
+        id: String,
+        /// Print only the value of this name.
+        name: Option<String>,
         #[command(flatten)]
         remote: Remote,
     },
@@ -226,12 +241,14 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Events { id, follow, from, remote } => events(&id, follow, from, &remote).await?,
         Command::Calls { id, from, full, remote } => super::calls::run(&id, from, full, &remote).await?,
         Command::Stream { id, after, remote } => super::stream::run(&id, after, &remote).await?,
-        Command::Signal { id, name, payload, files, remote } => {
+        Command::Signal { id, name, payload, files, key, remote } => {
             let payload = values::attach(values::read("payload", &payload)?, &files)?;
             let client = remote.client()?;
             let signal = client.call(&sessions::SIGNAL).path(id).body(&SignalRequest { name, payload });
-            signal.idempotency_key(&random_key()).send_with_retries().await?;
+            signal.idempotency_key(&key.unwrap_or_else(random_key)).send_with_retries().await?;
         }
+        Command::Update(args) => updates::update(args).await?,
+        Command::Published { id, name, remote } => updates::published(&id, name.as_deref(), &remote).await?,
         Command::Approve { id, step, edit, reject, digest, remote } => {
             let decision = match (&edit, &reject) {
                 (Some(_), _) => "edit",

@@ -118,6 +118,7 @@ mod tokens;
 mod tools;
 mod traces;
 mod trends;
+mod updates;
 mod upgrade;
 mod upkeep;
 mod variables;

@@ -105,13 +105,20 @@ async fn open_wait(job: &Job, opener: &Opener, awaited: &Awaited) -> Result<Opti
         for_ms: *for_ms,
         title: String::new(),
         value: None,
+        role: None,
     };
     match event {
         None => {}
         Some(Event::Signal(signal)) => wait.kind = WaitKind::Signal(signal.clone()),
         Some(Event::Question(question)) => {
             let value = Some(json_value(name, &question.value_json)?);
-            wait = NewWait { kind: WaitKind::Question, title: question.prompt.clone(), value, ..wait };
+            let role = Some(question.role.clone()).filter(|role| !role.is_empty());
+            if role.is_some() && !job.context.group.latest().shard().has(machine::Feature::Updates) {
+                let message =
+                    "a question to a role needs a higher feature level: run `orchestra cluster finalize`";
+                return Err(permanent("not_supported", message.to_owned()));
+            }
+            wait = NewWait { kind: WaitKind::Question, title: question.prompt.clone(), value, role, ..wait };
         }
         Some(Event::Child(call)) => {
             let input = json_value(name, &call.input_json)?;
@@ -255,6 +262,9 @@ fn check(waits: &[Awaited]) -> Result<HashSet<&str>, Failure> {
             }
             Some(Event::Question(question)) if question.prompt.len() > prompt_max => {
                 format!("has a prompt of more than {prompt_max} bytes: put the details into its value")
+            }
+            Some(Event::Question(question)) if question.role.len() > name_max => {
+                format!("has a role of more than {name_max} bytes")
             }
             Some(Event::Child(ChildCall { workflow, queue, .. }))
                 if workflow.is_empty() == queue.is_empty() || workflow.len().max(queue.len()) > name_max =>

@@ -33,6 +33,7 @@ mod system;
 mod tenants;
 mod timeline;
 mod tokens;
+mod updates;
 mod workers;
 mod workflows;
 

@@ -13,7 +13,7 @@ use axum::{
 use super::{
     approvals, audit, backups, billing, budgets, cache, calls, changes, clock, cluster, conversations,
     doctor, events, health, history, large, mcp, memory, middleware, openai, schedules, sessions, slos,
-    standby, status, stream, system, tenants, timeline, tokens, workers, workflows,
+    standby, status, stream, system, tenants, timeline, tokens, updates, workers, workflows,
 };
 use crate::state::Gateway;
 
@@ -75,6 +75,8 @@ fn handler(operation: Operation, method: MethodFilter) -> Option<MethodRouter<Ar
         Operation::AuditSession => on(method, sessions::audit),
         Operation::GetResultFile => on(method, sessions::file),
         Operation::SignalSession => on(method, sessions::signal),
+        Operation::UpdateSession => on(method, updates::update),
+        Operation::GetPublished => on(method, updates::published),
         Operation::ApproveStep => on(method, approvals::approve),
         Operation::GetApprovalValue => on(method, approvals::value),
         Operation::ListInbox => on(method, approvals::inbox),

@@ -344,6 +344,9 @@ impl Hash {
             self.number(item.call);
             self.raw(&[u8::from(item.failed), u8::from(item.hidden)]);
         }
+        if !part.subject.is_empty() {
+            self.text(&part.subject);
+        }
     }
 
     fn wait(&mut self, wait: &NewWait) {
@@ -363,6 +366,10 @@ impl Hash {
         self.number(wait.for_ms);
         self.text(&wait.title);
         self.option(wait.value.as_ref(), |hash, value| hash.bytes(value));
+        // Waits from before feature level 5 end here.
+        if let Some(role) = &wait.role {
+            self.text(role);
+        }
     }
 
     /// What happened while workers had a task.

@@ -136,6 +136,10 @@ fn check_size(
                 check_len("signal name", name.len(), limits::NAME_BYTES_MAX)?;
             }
             check_len("prompt", wait.title.len(), limits::MESSAGE_BYTES_MAX)?;
+            check_len("role", wait.role.as_ref().map_or(0, String::len), limits::NAME_BYTES_MAX)?;
+            if wait.role.is_some() && !tables.shard().has(crate::Feature::Updates) {
+                return Err(Refusal::WrongResolution);
+            }
             wait.value.iter().try_for_each(|value| check_value("value", value))
         }
         Resolution::Waiting { closed } => check_len("closed waits", closed.len(), row.waits.len()),

@@ -62,8 +62,10 @@ pub(crate) fn check_results(
         }
         let items = part.items.iter().map(PartItem::content_len).sum();
         check_len("items of a part", items, limits::PART_ITEMS_BYTES_MAX)?;
+        check_len("subject of a part", part.subject.len(), limits::NAME_BYTES_MAX)?;
         if part.report.as_ref().is_some_and(|report| report.transcript.is_some())
             || (!part.items.is_empty() && !tables.shard().has(Feature::PartItems))
+            || (!part.subject.is_empty() && !tables.shard().has(Feature::Updates))
         {
             return Err(Refusal::WrongResolution);
         }
@@ -85,6 +87,7 @@ impl<T: Tables> Update<'_, T> {
         results: &[SavedResult],
     ) -> Result<(), Refusal> {
         let results = new_results(row, after, results);
+        self.check_published(results)?;
         let outputs = results.iter().filter_map(|saved| saved.result.as_ref().ok());
         self.check_room(outputs, results.iter().map(size_without_output).sum())
     }
@@ -111,6 +114,7 @@ impl<T: Tables> Update<'_, T> {
                 self.save_state(state);
             }
             add_result(&mut row, size(result), event);
+            self.apply_subject(step, &mut row, result, event);
             let is_for = |wait: &&mut OpenWait| wait.child().is_some() && wait.name == result.name;
             if let Some(wait) = row.waits.iter_mut().find(is_for) {
                 wait.answered = Some(event);

@@ -99,7 +99,8 @@ impl<T: Tables> Update<'_, T> {
 
     /// The oldest buffered signal of that name, and its event.
     pub(super) fn buffered_signal(&self, name: &str) -> Option<(Key, Seq)> {
-        if self.row.buffered_signals == 0 {
+        let is_index = || crate::updates::is_index(name) && self.tables.shard().has(Feature::Updates);
+        if self.row.buffered_signals == 0 || is_index() {
             return None;
         }
         let from = Key::Signal(self.id, name.into(), Seq(0));

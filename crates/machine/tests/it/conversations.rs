@@ -251,7 +251,8 @@ impl Shard {
     /// Lets the working task wait for a person.
     fn ask(&mut self) {
         let (name, title, value) = ("ask".into(), "May I?".into(), Some("1".into()));
-        let wait = machine::NewWait { name, kind: machine::WaitKind::Question, for_ms: 0, title, value };
+        let wait =
+            machine::NewWait { name, kind: machine::WaitKind::Question, for_ms: 0, title, value, role: None };
         self.resolve(Resolution::Opened(Box::new(machine::Opening { wait, child: None }))).unwrap();
         self.resolve(Resolution::Waiting { closed: vec![] }).unwrap();
     }

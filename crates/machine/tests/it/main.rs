@@ -27,3 +27,4 @@ mod tenants;
 mod tokens;
 mod tree_changes;
 mod trees;
+mod updates;

@@ -199,6 +199,7 @@ impl Script {
                     for_ms: number("for="),
                     title: String::new(),
                     value,
+                    role: None,
                 };
                 resolve(Resolution::Opened(Box::new(Opening { wait, child })))
             }

@@ -107,7 +107,7 @@ impl World {
         });
         self.count += u128::from(child.is_some());
         let value = (kind == WaitKind::Question).then(|| "2".into());
-        let wait = NewWait { name, kind, for_ms, title: "w".into(), value };
+        let wait = NewWait { name, kind, for_ms, title: "w".into(), value, role: None };
         Resolution::Opened(Box::new(Opening { wait, child }))
     }
 

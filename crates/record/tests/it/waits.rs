@@ -14,7 +14,7 @@ fn kinds() -> [WaitKind; 4] {
 }
 
 fn wait(kind: WaitKind) -> NewWait {
-    NewWait { name: "n".into(), kind, for_ms: 1, title: "t".into(), value: Some("2".into()) }
+    NewWait { name: "n".into(), kind, for_ms: 1, title: "t".into(), value: Some("2".into()), role: None }
 }
 
 fn commands() -> Vec<(&'static str, Command)> {
@@ -57,7 +57,7 @@ fn events() -> Vec<(&'static str, EventData)> {
         duration_ms: 9,
         failure_data: Some("1".into()),
         report,
-        items: Vec::new(),
+        ..Part::default()
     };
     let saved = SavedResult { name: "p".into(), result: Ok("2".into()), part: Some(part.into()) };
     let (decision, reason, by, question) = ("approve".into(), String::new(), "t".into(), Some(Seq(3)));

@@ -154,7 +154,8 @@ impl Task {
         value: &Value,
         timeout: Option<Duration>,
     ) -> impl Future<Output = Result<Option<Answer>, Failure>> {
-        let question = Question { prompt: prompt.to_owned(), value_json: value.to_string() };
+        let question =
+            Question { prompt: prompt.to_owned(), value_json: value.to_string(), role: String::new() };
         let mut call = self.parts.call("ask", Kind::Event);
         async move {
             loop {

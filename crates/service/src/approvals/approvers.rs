@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 
 use api::{ApiError, Result, error, sessions::Approvers};
-use ids::{SessionId, StepId};
-use machine::{Approver, Decision, Definition, NodeKind, Read, SessionRow, limits};
+use ids::{Seq, SessionId, StepId};
+use machine::{ApprovalRule, Approver, Decision, Definition, EventData, NodeKind, Read, SessionRow, limits};
 
 /// The label that names who started a session.
 const STARTER_LABEL: &str = "orchestra.starter";
@@ -98,14 +98,25 @@ fn is_starter(view: &impl Read, row: &SessionRow, subject: &str) -> Option<bool>
     Some([Some(starter), label(&root.labels, FORKER_LABEL)].contains(&Some(as_label(subject))))
 }
 
-/// Checks that the rule of a step allows a decision. Returns the role that the rule asks for.
+/// The rule of a step, or of the question that its task has opened with an event.
+fn rule(
+    view: &impl Read,
+    (id, definition): (SessionId, &Definition),
+    (step, question): (StepId, Option<Seq>),
+) -> Option<ApprovalRule> {
+    let Some(question) = question else { return definition.approval_rule(step).cloned() };
+    let EventData::WaitOpened(wait) = view.event(id, question)?.data else { return None };
+    Some(ApprovalRule { role: Some(wait.role?), excludes_starter: false, count: 1 })
+}
+
+/// Checks that the rule of a step or a question allows a decision. Returns the role that the rule asks for.
 pub(super) fn check_rule(
     view: &impl Read,
     (id, row, definition): (SessionId, &SessionRow, &Definition),
-    step: StepId,
+    (step, question): (StepId, Option<Seq>),
     (decider, decision): (Option<&Decider<'_>>, &Decision),
 ) -> Result<Option<String>> {
-    let Some(rule) = definition.approval_rule(step) else { return Ok(None) };
+    let Some(rule) = rule(view, (id, definition), (step, question)) else { return Ok(None) };
     let forbidden = |detail: &str| Err(ApiError::new(error::FORBIDDEN, format!("this approval {detail}")));
     let Some(Decider { approver: Approver { subject, .. }, roles }) = decider else {
         return forbidden("asks who decides, and this node authenticates nobody: configure [[tokens]]");
@@ -144,15 +155,15 @@ fn approved_by(view: &impl Read, id: SessionId, step: StepId) -> Vec<String> {
     approvers.into_iter().map(|approver| approver.subject).collect()
 }
 
-/// The rule of a step as clients see it, with those who have approved so far.
+/// The rule of a step or a question as clients see it, with those who have approved so far.
 pub(crate) fn show(
     view: &impl Read,
     (id, definition): (SessionId, &Definition),
-    step: StepId,
+    (step, question): (StepId, Option<Seq>),
 ) -> Option<Approvers> {
-    let rule = definition.approval_rule(step)?;
+    let rule = rule(view, (id, definition), (step, question))?;
     Some(Approvers {
-        role: rule.role.clone(),
+        role: rule.role,
         not_starter: rule.excludes_starter,
         count: rule.count,
         approved: approved_by(view, id, step),

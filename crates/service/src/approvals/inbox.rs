@@ -89,7 +89,7 @@ fn rehearse(rows: &impl Read, (session, definition): (SessionId, &Definition), s
         return;
     }
     let values = Values::new(rows, session, definition);
-    drop((values.path(step), approvers::show(rows, (session, definition), step)));
+    drop((values.path(step), approvers::show(rows, (session, definition), (step, None))));
     let row = rows.step(session, step);
     let asked = row.iter().flat_map(StepRow::questions).map(|question| OutputRef::Event(question.opened));
     for output in asked.chain([values.to_approve(step)]) {
@@ -138,13 +138,18 @@ fn inbox_page(shards: &[Shard<'_>], tenant: &str, limit: usize, after: Option<In
         let mut asked = Vec::new();
         for question in step_row.iter().flat_map(StepRow::questions) {
             let shown = questions::read_question(view, (session, &definition), question.opened, &mut room)?;
-            asked.push((questions::path(&path, &question.name), question.until, shown));
+            asked.push((
+                questions::path(&path, &question.name),
+                question.until,
+                shown,
+                Some(question.opened),
+            ));
         }
         if asked.is_empty() {
             let shown = read_shown(view, (session, &definition), step, &mut room)?;
-            asked.push((path, step_row.and_then(|row| row.timer), shown));
+            asked.push((path, step_row.and_then(|row| row.timer), shown, None));
         }
-        for (path, until, shown) in asked {
+        for (path, until, shown, question) in asked {
             bytes += if shown.value_url.is_some() { LINKED_BYTES } else { 0 };
             approvals.push(WaitingApproval {
                 session: Text(session),
@@ -153,7 +158,7 @@ fn inbox_page(shards: &[Shard<'_>], tenant: &str, limit: usize, after: Option<In
                 number: Text(step),
                 since: Text(since),
                 until: until.map(Text),
-                by: approvers::show(view, (session, &definition), step),
+                by: approvers::show(view, (session, &definition), (step, question)),
                 shown,
             });
         }

@@ -134,7 +134,7 @@ fn find_target(
         Some((step, question)) => (step, Some(question)),
         None => (find_approval(view, (tenant, id), name, digest)?, None),
     };
-    let role = approvers::check_rule(view, (id, &row, &definition), step, (decider, decision))?;
+    let role = approvers::check_rule(view, (id, &row, &definition), (step, question), (decider, decision))?;
     let is_waiting =
         question.is_some() || view.step(id, step).is_some_and(|row| row.status == StepStatus::Waiting);
     if is_waiting && digest.is_none() {
@@ -216,10 +216,12 @@ fn decided_before(
         else {
             return None;
         };
-        let (path, by) = (values.path(step), approver.map_or(by, |approver| approver.subject));
+        // Without an approver, `by` is the tenant, which is no person. Only that of a withdrawal has a space.
+        let by = approver.map(|approver| approver.subject).or_else(|| by.contains(' ').then_some(by));
+        let (path, by) = (values.path(step), by.map(|by| format!(" by {by},")).unwrap_or_default());
         let asked = question.and_then(|seq| questions::opened_by(view, id, seq));
         let path = asked.map_or_else(|| path.clone(), |(name, _)| questions::path(&path, &name));
-        let detail = format!("step {path} has already been decided: {decision:?}, by {by}, at {at}");
+        let detail = format!("step {path} has already been decided: {decision:?},{by} at {at}");
         is_meant(step, &path).then(|| (step, ApiError::new(error::ALREADY_DECIDED, detail)))
     })
 }

@@ -53,6 +53,7 @@ pub(crate) fn describe(
         all.push(PendingStep {
             signal: None,
             approval: true,
+            by: super::approvers::show(view, session, (*all[0].number, Some(question.opened))),
             shown: Some(block_in_place(|| read_question(view, session, question.opened, room))?),
             path: path(&all[0].path, &question.name),
             status: Text(StepStatus::Waiting),

@@ -66,7 +66,7 @@ impl Reads {
                     None => waits_for((signal.as_deref(), approval), step_row.timer),
                 },
             };
-            let by = approvers::show(&view, (id, &definition), step).filter(|_| approval);
+            let by = approvers::show(&view, (id, &definition), (step, None)).filter(|_| approval);
             let waits_for = match &by {
                 Some(by) => format!("{waits_for} ({by})"),
                 None => waits_for,
@@ -75,7 +75,7 @@ impl Reads {
             let shown = approval.then(|| block_in_place(|| checked(&view, read))).transpose()?;
             let pending_step = PendingStep {
                 shown,
-                signal,
+                signal: signal.filter(|name| !machine::is_reserved_signal(name)),
                 approval,
                 by,
                 path: values.path(step),

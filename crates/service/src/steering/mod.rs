@@ -65,6 +65,11 @@ impl Steering {
         payload: Payload,
         key: Option<&str>,
     ) -> Result<()> {
+        if machine::is_reserved_signal(&name) {
+            let detail =
+                format!("name: {name:?} is reserved; send an update with POST /v1/sessions/{id}/update");
+            return Err(api::ApiError::invalid(detail));
+        }
         let group = self.store.check_owner(tenant, id).await?;
         let payload = payload.into_text();
         check_size("the payload", payload.len())?;

@@ -65,6 +65,14 @@ impl Matching {
         if results.iter().any(has_items) && !group.latest().shard().has(Feature::PartItems) {
             results.iter_mut().filter_map(|result| result.part.as_mut()).for_each(|part| part.items.clear());
         }
+        let has_subject = |result: &api::SavedResult| {
+            result.part.as_ref().is_some_and(|part| Part::WITH_SUBJECT.contains(&part.kind.as_str()))
+        };
+        if results.iter().any(has_subject) && !group.latest().shard().has(Feature::Updates) {
+            let message = "replies, published values and withdrawals need a higher feature level: run `orchestra \
+                           cluster finalize`";
+            return refused("not_supported", message.to_owned());
+        }
         self.end_answers(id, &results);
         let (count, unpriced) = (after as usize + results.len(), self.unpriced(&results));
         let billed = BilledPart::list(after, &results);
@@ -133,7 +141,10 @@ impl Matching {
             }
         };
         let api::Part { kind, input_json, duration_ms, usage, items } = part.unwrap_or_default();
-        if !["", Part::MODEL, Part::TOOL, Part::STATE, Part::TURN].contains(&kind.as_str()) {
+        let subject = subject(&kind, &input_json).map_err(|problem| format!("{name:?} {problem}"))?;
+        if subject.is_empty()
+            && !["", Part::MODEL, Part::TOOL, Part::STATE, Part::TURN].contains(&kind.as_str())
+        {
             return Err(format!("the kind of {name:?} must be `model`, `tool`, `state`, `turn` or empty"));
         }
         if kind == Part::STATE && result.as_ref().is_ok_and(|state| !state.starts_with(b"{")) {
@@ -150,10 +161,23 @@ impl Matching {
             duration_ms,
             failure_data,
             report,
+            subject,
             items: items::checked(items).map_err(|problem| format!("an item of {name:?} {problem}"))?,
         };
         Ok(SavedResult { name, result, part: (part != Part::default()).then(|| part.into()) })
     }
+}
+
+/// What a part is about; empty if its kind has no subject.
+fn subject(kind: &str, input_json: &str) -> Result<String, String> {
+    if !Part::WITH_SUBJECT.contains(&kind) {
+        return Ok(String::new());
+    }
+    let most = if kind == Part::PUBLISHED { limits::UPDATE_NAME_BYTES_MAX } else { limits::NAME_BYTES_MAX };
+    let subject =
+        serde_json::from_str::<String>(input_json).ok().filter(|text| (1..=most).contains(&text.len()));
+    subject
+        .ok_or_else(|| format!("is of the kind `{kind}`, whose input is a JSON string of 1 to {most} bytes"))
 }
 
 /// The mark of a task's results, if they are the `count` that its worker knows of.

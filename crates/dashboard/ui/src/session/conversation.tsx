@@ -127,10 +127,12 @@ function Part({ data }: SessionEvent): JSX.Element {
 function Decision({ at, data }: SessionEvent): JSX.Element {
   const { decision = 'approve', subject, by, reason, value, value_url: url } = data;
   const verb = { edit: 'Edited and approved', reject: 'Rejected' }[decision] ?? 'Approved';
+  // Without a subject, `by` is the tenant, which is no person. Only that of a withdrawal has a space.
+  const who = subject || (by?.includes(' ') ? by : '');
   return (
     <div class="decided">
       <p class="prose">
-        <strong>{verb}</strong> {(subject || by) && `by ${subject || by} `}at <Time at={at} />
+        <strong>{verb}</strong> {who && `by ${who} `}at <Time at={at} />
         {reason && `: ${reason}`}
       </p>
       {decision === 'edit' && <Value value={value} url={url} />}
