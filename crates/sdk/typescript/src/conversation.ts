@@ -64,7 +64,7 @@ export interface UsedTool {
 /** What an adapter adds to the conversation. */
 export interface AgentRun {
   output: unknown;
-  fields: { prompt: string; tools: UsedTool[]; format: string; messages: unknown };
+  fields: { prompt: string; tools: UsedTool[]; format?: string; messages?: unknown };
 }
 
 export interface Changes {
@@ -79,7 +79,10 @@ export class Turn implements Conversation {
   readonly waiting: readonly WaitingApproval[];
   summary: string;
   readonly summaryPrompt?: string;
-  readonly runs: AgentRun[] = [];
+  /** Each describes a run of an agent once the handler has ended. */
+  readonly runs: (() => Promise<AgentRun | undefined>)[] = [];
+  /** Asks the model of such an agent. */
+  summarize?: (prompt: string) => Promise<string>;
   readonly #task: Task;
   readonly #link: Link;
   readonly #opening: Value;
@@ -126,7 +129,8 @@ export class Turn implements Conversation {
   messages<T>(format: string | undefined, load: (stored: Value) => T[], hasCalls = false): (T | ChatMessage)[] {
     const { summary_note, exchanges = [], waiting_note } = this.#opening;
     const past = exchanges.flatMap(({ question, answer }: Value, number: number) => {
-      if (format !== undefined && question.format === format) return [...said(question.note), ...load(question.messages)];
+      if (format !== undefined && question.format === format)
+        return [...said(question.note), ...load(question.messages)];
       const tools: UsedTool[] = question.tools ?? [];
       const told = (hasCalls ? [] : tools).map(
         (call) => `[To answer this, you called ${call.name}(${call.arguments}), which returned: ${call.result}]`,
@@ -186,14 +190,21 @@ export class Turn implements Conversation {
 
   async end(output: unknown): Promise<void> {
     // Of several agents, the one whose answer the user gets.
-    const run = this.runs.findLast((run) => run.output === output) ?? this.runs.at(-1);
+    const runs = (await Promise.all(this.runs.map((describe) => describe()))).filter((run) => run !== undefined);
+    const run = runs.findLast((run) => run.output === output) ?? runs.at(-1);
+    if (this.summaryPrompt && this.summarize && this.summary === this.#opening.summary) {
+      // The answer must not fail for this, and the excerpts are there.
+      this.summary = (await this.summarize(this.summaryPrompt).catch(() => "")) || this.summary;
+    }
     const ending = { prompt: this.#task.input, ...this.#changes(this.#saved), summary: this.summary, ...run?.fields };
     await this.#task.run("conversation:end", () => ending, ofKind("turn"));
   }
 
   #changes(before: State): Changes | undefined {
     const now = copy(this.#state);
-    const set = Object.entries(now).filter(([key, value]) => value !== undefined && !isDeepStrictEqual(before[key], value));
+    const set = Object.entries(now).filter(
+      ([key, value]) => value !== undefined && !isDeepStrictEqual(before[key], value),
+    );
     const remove = Object.keys(before).filter((key) => before[key] !== undefined && now[key] === undefined);
     return set.length + remove.length > 0 ? { set: Object.fromEntries(set), remove } : undefined;
   }

@@ -136,6 +136,12 @@ export class Transcript {
     if (this.#takesOutput && this.#text) this.finish();
   }
 
+  /** For an adapter whose part returns more than the result of its tool. */
+  endWith(result: unknown): void {
+    this.end(result);
+    this.#tool = undefined;
+  }
+
   fail(error: unknown, isResult: boolean): void {
     if (this.#sentBytes > 0) this.#send("", this.#sentBytes, true);
     if (this.#tool && isResult) this.addResult(this.#tool, withoutStack(failure(error, "failed")).message, true);

@@ -441,7 +441,9 @@ export class Worker {
       canceled: run.controller.signal,
       callConversation: async (conversation) => {
         const save = { task: run.assigned.id, after: 0, results: [], conversation } as messages.Save;
-        const saved: Partial<messages.Saved> = await scopes.exit(() => this.#request(save.task, { save }, run.controller.signal));
+        const saved: Partial<messages.Saved> = await scopes.exit(() =>
+          this.#request(save.task, { save }, run.controller.signal),
+        );
         return saved.conversation_json ?? "";
       },
       // The timer of a report must not count as one of the handler.

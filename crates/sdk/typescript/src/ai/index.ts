@@ -6,6 +6,7 @@ import { TaskFailed } from "../failure.js";
 import { currentTask } from "../handler.js";
 import type { Value } from "../json.js";
 import { withHidden } from "../transcript.js";
+import { continued } from "./conversation.js";
 import { durableModel } from "./model.js";
 import { Run } from "./run.js";
 import { durableTools } from "./tools.js";
@@ -70,7 +71,8 @@ function begin(name = "agent"): Run | undefined {
   return task && new Run(task, name);
 }
 
-function recorded(settings: Settings, run: Run, options: DurableOptions): Settings {
+function recorded(given: Settings, run: Run, options: DurableOptions): Settings {
+  const settings = continued(given, run);
   const { tools, toolApproval, maxRetries, experimental_refineToolInput: refine } = settings;
   // A step may choose another model.
   const prepareStep: Settings["prepareStep"] = async (step) => {

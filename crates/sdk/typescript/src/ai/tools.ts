@@ -5,6 +5,7 @@ import { resolveToolApproval } from "ai/internal";
 import type { Duration } from "../duration.js";
 import type { Value } from "../json.js";
 import { currentTranscript } from "../transcript.js";
+import { withState } from "./conversation.js";
 import { givenInput, modelOutput, notice, validate } from "./edits.js";
 import type { Run } from "./run.js";
 import { pack, unpack } from "./values.js";
@@ -116,8 +117,9 @@ export function durableTools(
         return pack(output);
       };
       try {
+        const name = request.name ?? run.unique(id);
         return unpack(
-          await run.uniquePart(request.name ?? run.unique(id), work, { kind: "tool", input, canWait: true }),
+          await withState(run.task, work, (all) => run.uniquePart(name, all, { kind: "tool", input, canWait: true })),
         );
       } catch (error) {
         throw notices.has(given) ? new Error(`${notices.get(given)}${error}`, { cause: error }) : error;
