@@ -37,7 +37,7 @@ export class Bill {
   close(): void {
     this.#isClosed = true;
     // The cluster refuses parts without results, and counts their calls.
-    const part = (usage: ModelUsage) => ({ kind: "", input_json: "", duration_ms: 0, usage: { ...usage } });
+    const part = (usage: ModelUsage) => ({ kind: "", input_json: "", duration_ms: 0, usage: { ...usage }, items: [] });
     const results = [...this.#unsent].map((usage) => ({ name: "", failure_json: "", part: part(usage) }));
     if (results.length > 0) this.#send({ task: this.#task, after: this.#position, results });
     this.#position += results.length;

@@ -27,12 +27,28 @@ export type StreamItem =
   /** `result` is a text or JSON, shortened above 16 KiB. */
   | (Fact & ToolUse & { type: "tool_result"; result: string; failed: boolean })
   /** Decide with `step` and `digest`. `value` is JSON, and absent above 64 KiB. */
-  | (Fact & Partial<ToolUse> & { type: "approval_requested"; digest: string; prompt?: string; value?: string; until?: string })
+  | (Fact &
+      Partial<ToolUse> & {
+        type: "approval_requested";
+        digest: string;
+        prompt?: string;
+        value?: string;
+        until?: string;
+      })
   | (Fact & { type: "approval_decided"; decision: "approve" | "edit" | "reject" })
   /** The last item. */
   | { id: string; type: "ended"; status: "completed" | "failed" | "canceled" };
 
-const TYPES = ["delta", "reset", "committed", "tool_called", "tool_result", "approval_requested", "approval_decided", "ended"];
+const TYPES = [
+  "delta",
+  "reset",
+  "committed",
+  "tool_called",
+  "tool_result",
+  "approval_requested",
+  "approval_decided",
+  "ended",
+];
 const KINDS = ["text", "reasoning", "output"];
 
 /** The item in a message; none if its type or kind is of a later release. */

@@ -448,6 +448,11 @@ export interface StartSessionRequest {
   lock_hold_ms: number;
   /** How many tasks the fairness key gets per turn, at most 100; 0 for 1. */
   fairness_weight: number;
+  /**
+   * The conversation in which a single task takes a turn: its handler gets the history and the state, and
+   * adds an exchange. Up to 100 bytes without spaces and `/`. Not together with `lock_key`.
+   */
+  conversation?: string;
 }
 
 /** 0 means no limit. */
@@ -714,10 +719,14 @@ export interface StreamItem {
   id: string;
   /**
    * `delta`: append `text` to what the step has of this kind. `reset`: discard what the step has got since
-   * its last `committed`. `committed`: that is final. `ended`: the session has ended.
+   * its last `committed`. `committed`: that is final. `ended`: the session has ended. `tool_called`,
+   * `tool_result`, `approval_requested` and `approval_decided` report these facts, which are final.
    */
   type: string;
-  /** The path of the step. A `reset` without one discards everything, and the stream begins again. */
+  /**
+   * The path of the step. The answer of a handler's model is a step of its own, `TASK/CALL`. A `reset`
+   * without one discards everything, and the stream begins again.
+   */
   step?: string;
   /** The step's dispatch, for `delta` and `committed`. */
   dispatch?: number;
@@ -729,12 +738,36 @@ export interface StreamItem {
   text?: string;
   /** For `reset`: `restarted`, `failed`, `canceled`, `revised` or `takeover`. */
   reason?: string;
-  /** For `committed`: the number of the event. */
+  /** For `committed`, tools and approvals: the number of the event. */
   seq?: number;
   /** For `committed`: the agent's turn, if it has called tools and goes on. */
   turn?: number;
   /** For `ended`: the status of the session. */
   status?: string;
+  /** The agent that writes, or calls the tool. */
+  agent?: string;
+  /** Identifies a call of a model within the session; opaque. */
+  call?: string;
+  /** The name of the tool. */
+  tool?: string;
+  /** Pairs a `tool_result` with the latest `tool_called` that has it; opaque. */
+  tool_call?: string;
+  /** For `tool_called`: JSON, shortened above 16 KiB. */
+  arguments?: string;
+  /** For `tool_result`: a text or JSON, shortened above 16 KiB. */
+  result?: string;
+  /** For `tool_result`: whether that is an error. */
+  failed?: boolean;
+  /** For `approval_requested`: what a task asks. */
+  prompt?: string;
+  /** For `approval_requested`: what is to be approved, as JSON. Absent above 64 KiB. */
+  value?: string;
+  /** For `approval_requested`: to send with the decision, like `step`. */
+  digest?: string;
+  /** For `approval_requested`: when it times out, in RFC 3339. */
+  until?: string;
+  /** For `approval_decided`: `approve`, `edit` or `reject`. */
+  decision?: string;
 }
 
 export interface Event {
@@ -1014,6 +1047,20 @@ export interface TaskOutput {
   task: string;
   /** Appended to the task's earlier output. Of more than 256 KiB, the rest is dropped. */
   text: string;
+  /** What models are writing. From feature level 5 on. */
+  answers: AnswerPiece[];
+}
+
+/** Text of an answer that is not saved yet. It becomes final through a `PartItem` with the same `call`. */
+export interface AnswerPiece {
+  /** As in `PartItem`. */
+  call: number;
+  agent: string;
+  /** Bytes of the answer before this text. After a gap, clients get the rest once it is saved. */
+  offset: number;
+  text: string;
+  /** The call has failed, and its text does not count. */
+  discarded: boolean;
 }
 
 export interface Outcome {
@@ -1116,6 +1163,25 @@ export interface Save {
   after: number;
   /** They count towards the size of the session. */
   results: SavedResult[];
+  /** Instead of results: asks something of the task's conversation. Since feature level 5. */
+  conversation?: ConversationCall | null;
+}
+
+/**
+ * A task takes a turn in a conversation if its first result is `conversation:begin`, which the node saves.
+ * That has the `state`, the `summary`, the `exchanges`, and the approvals that earlier turns are `waiting`
+ * for. The result of a part of the kind `state` becomes the state at once. That of the kind `turn` takes
+ * effect when the task completes: `{"prompt", "tools", "format", "messages", "set", "remove", "summary"}`,
+ * all optional.
+ */
+export interface ConversationCall {
+  /**
+   * The `id` of a waiting approval. It is rejected, and the answer is `true`, unless a person has decided
+   * first. If this is empty, the answer is the present state.
+   */
+  withdraw: string;
+  /** What the earlier turn is told. */
+  reason: string;
 }
 
 export interface SavedResult {
@@ -1138,9 +1204,15 @@ export interface SavedResult {
   part?: Part | null;
 }
 
-/** Describes a finished part. */
+/**
+ * Describes a finished part. From feature level 5 on, the input of these kinds is a JSON string that says
+ * what they are about: - `reply`: the output answers the update with this id. An update is the signal
+ * `#update/NAME`, whose payload is `{"id", "payload"}`. Only its first answer counts. - `refusal`: the same
+ * with a JSON string, which the client gets as an error. - `published`: the output is published under this
+ * name. - `withdrawal`: the task's question of this name is closed, and gets no result.
+ */
 export interface Part {
-  /** `model` for a call of a model, `tool` for a call of a tool, or empty. */
+  /** `model` for a call of a model, `tool` for a call of a tool, or empty. See also `ConversationCall`. */
   kind: string;
   /**
    * What the part was given, such as the arguments of a tool. JSON; empty for none. More than 64 KiB are left
@@ -1151,6 +1223,30 @@ export interface Part {
   duration_ms: number;
   /** What the part's own call of a model has used. That of a part inside it is reported with that part. */
   usage?: ModelUsage | null;
+  /**
+   * What has happened in the part, in order. Texts are shortened to 256 KiB together. From feature level 5
+   * on.
+   */
+  items: PartItem[];
+}
+
+/** An answer of a model, a call of a tool or its result, for the session's stream and its list of calls. */
+export interface PartItem {
+  /** `answer`, `tool_called` or `tool_result`. */
+  kind: string;
+  /** The name of the agent; at most 128 bytes, like `tool` and `tool_call`. */
+  agent: string;
+  /** Identifies a call of a model: a random number above 0. An answer must have it. */
+  call: number;
+  tool: string;
+  /** Pairs the call of a tool with its result. */
+  tool_call: string;
+  /** The answer, the arguments as JSON, or the result. */
+  text: string;
+  /** Whether the result is an error. */
+  failed: boolean;
+  /** Leaves it out of the stream, as for a guardrail. */
+  hidden: boolean;
 }
 
 /** It counts once, even if its `Save` is refused. A task that has reached a budget with it is revoked. */
@@ -1180,6 +1276,8 @@ export interface Saved {
   refused?: TaskFailure | null;
   /** The `key` of the task's results, and their `mark` now. If it is not set, the worker cannot keep them. */
   journal?: Journal | null;
+  /** The answer to a `ConversationCall`; empty if the task belongs to no conversation. */
+  conversation_json: string;
 }
 
 /** What a task waits for: a span of time, a signal, or whichever comes first. */
@@ -1242,6 +1340,8 @@ export interface Question {
   prompt: string;
   /** The value that they approve or edit. JSON; empty for null. */
   value_json: string;
+  /** The access role that they must have; empty for none. Set it only from feature level 5 on. */
+  role: string;
 }
 
 export interface TaskFailure {
