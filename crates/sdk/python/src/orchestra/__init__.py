@@ -20,6 +20,7 @@ from .starts import Start
 from .stream import StreamItem, StreamText
 from .task import Resources, Task, current_task
 from .types import MemorySettings, NewRecord, Record, ScheduleSettings
+from .updates import OpenQuestion, Update
 from .waits import Decision
 from .worker import Worker
 
@@ -36,6 +37,7 @@ __all__ = [
     "File",
     "MemorySettings",
     "NewRecord",
+    "OpenQuestion",
     "Part",
     "Record",
     "Resources",
@@ -50,6 +52,7 @@ __all__ = [
     "Suspended",
     "Task",
     "TaskFailed",
+    "Update",
     "Usage",
     "WaitingApproval",
     "Worker",

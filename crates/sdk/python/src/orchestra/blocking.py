@@ -142,11 +142,23 @@ class BlockingHandle(_Blocking[SessionHandle]):
     def result(self, *, returns: type[Returned] | None = None, timeout: Duration | None = None) -> Returned:
         return self._client.result(self.id, returns=returns, timeout=timeout)
 
+    def update(
+        self,
+        name: str,
+        payload: object = None,
+        *,
+        key: str | None = None,
+        returns: type[Returned] | None = None,
+        timeout: Duration | None = None,
+    ) -> Returned:
+        return self._client.update(self.id, name, payload, key=key, returns=returns, timeout=timeout)
+
     wait = _blocks(SessionHandle.wait)
     get = _blocks(SessionHandle.get)
     events = _iterates(SessionHandle.events)
     stream = _iterates(SessionHandle.stream)
     signal = _blocks(SessionHandle.signal)
+    published = _blocks(SessionHandle.published)
     approve = _blocks(SessionHandle.approve)
     reject = _blocks(SessionHandle.reject)
     cancel = _blocks(SessionHandle.cancel)
@@ -230,6 +242,18 @@ class BlockingClient(_Blocking[Client]):
     ) -> Returned:
         return self._run(lambda: self.aio.result(session, returns=returns, timeout=timeout))
 
+    def update(
+        self,
+        session: str,
+        name: str,
+        payload: object = None,
+        *,
+        key: str | None = None,
+        returns: type[Returned] | None = None,
+        timeout: Duration | None = None,
+    ) -> Returned:
+        return self._run(lambda: self.aio.update(session, name, payload, key=key, returns=returns, timeout=timeout))
+
     start = _blocks(Client.start)
     start_many = _blocks(Client.start_many)
     submit = _gives_handle(Client.submit)
@@ -244,6 +268,7 @@ class BlockingClient(_Blocking[Client]):
     calls = _iterates(Client.calls)
     children = _blocks(Client.children)
     signal = _blocks(Client.signal)
+    published = _blocks(Client.published)
     approve = _blocks(Client.approve)
     reject = _blocks(Client.reject)
     cancel = _blocks(Client.cancel)

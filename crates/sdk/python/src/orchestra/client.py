@@ -39,6 +39,8 @@ if TYPE_CHECKING:
 _T = TypeVar("_T")
 
 _STARTS_AT_ONCE = 256
+# How long a node holds a request for a reply. If it is lost meanwhile, most of the time for retries is left.
+_UPDATE_POLL = RETRY_TIMEOUT / 4
 # An event has its value in one of these fields.
 _VALUE_FIELDS = ("input", "output", "payload", "value")
 _ITEM_FIELDS = frozenset(StreamItem.__dataclass_fields__)
@@ -345,15 +347,47 @@ class Client(Catalog):
             return []
         return [child.id async for page in self._pages("ListSessions", parent=session) for child in page.sessions]
 
-    async def signal(self, session: str, name: str, payload: object = None) -> None:
-        """Sends a session a named value."""
+    async def signal(self, session: str, name: str, payload: object = None, *, key: str | None = None) -> None:
+        """Sends a session a named value. A repetition with the same `key` sends nothing."""
         await self._call(
             "SignalSession",
             id=session,
             name=name,
             payload_json=await encode(payload, "the payload"),
-            idempotency_key=uuid.uuid4().hex,
+            idempotency_key=key or uuid.uuid4().hex,
         )
+
+    async def update(
+        self,
+        session: str,
+        name: str,
+        payload: object = None,
+        *,
+        key: str | None = None,
+        returns: type[Returned] | None = None,
+        timeout: Duration | None = None,
+    ) -> Returned:
+        """Sends the handler of a session a request of at most 1 MiB, and waits for its reply. A repetition with the same
+        `key` sends nothing, and gets the same reply, also after the session has ended.
+
+        Raises `UpdateRefused` with the handler's reason, `AlreadyEnded` if the session ends without a reply, and
+        `TimeoutError` after `timeout`, while the handler still gets the update. That does not interrupt the sending.
+        """
+        key, deadline, body = key or uuid.uuid4().hex, _deadline(timeout), {"name": name, "payload": payload}
+        while True:
+            wait_ms = math.ceil(min(self._wait_seconds(deadline), _UPDATE_POLL) * 1000)
+            path = f"/v1/sessions/{quote(session, '')}/update?wait_ms={wait_ms}"
+            updated = await self.request("POST", path, body, key=key)
+            if updated["status"] == "replied":
+                built: Returned = build(returns, updated["reply"], f"the reply to the update {name!r}")
+                return built
+            if time.monotonic() >= deadline:
+                raise TimeoutError(f"session {session} has not replied in time: to wait further, repeat with {key=}")
+
+    async def published(self, session: str) -> dict[str, Any]:
+        """The values that the handlers of a session have published with `task.set`, by name. This wakes none."""
+        values: dict[str, Any] = (await self.request("GET", f"/v1/sessions/{quote(session, '')}/published"))["values"]
+        return values
 
     async def approve(
         self, session: str, step: str = "", *, value: object = None, reason: str = "", digest: str = ""

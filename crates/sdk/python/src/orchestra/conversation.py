@@ -8,11 +8,11 @@ from __future__ import annotations
 import copy
 import json
 from collections.abc import Awaitable, Callable, Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, NoReturn
 
-from .options import Part
+from .options import Part, ReservedPart
 from .waits import Wait
 
 if TYPE_CHECKING:
@@ -47,16 +47,6 @@ class AgentRun:
     output: object
     fields: dict[str, Any]
     """`prompt`, `tools`, `format` and `messages`."""
-
-
-@dataclass(frozen=True)
-class _NodePart(Part):
-    """A part whose kind tells the node what to do with its result."""
-
-    kind: Any = field(default="", kw_only=True)
-
-    def __post_init__(self) -> None:
-        pass
 
 
 class Conversation:
@@ -140,7 +130,7 @@ class Conversation:
 
     async def _exchange_state(self, name: str, by_name: bool) -> None:
         before, (written, removed) = _texts(self._state), copy.deepcopy(self._changes())
-        part = _NodePart(name, kind="state" if written or removed else "", by_name=by_name)
+        part = ReservedPart(name, kind="state" if written or removed else "", by_name=by_name)
         present = await self._task.run(part, _Merge(self, written, removed).run)
         now, self._saved = _texts(self._state), _texts(present)
         # What another branch of the handler has changed meanwhile stays, and is saved later.
@@ -168,7 +158,7 @@ class Conversation:
         async def work() -> Any:
             return {**ending, **(runs[-1].fields if runs else {})}
 
-        await self._task.run(_NodePart("conversation:end", kind="turn", by_name=True), work)
+        await self._task.run(ReservedPart("conversation:end", kind="turn", by_name=True), work)
 
 
 @dataclass

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from .durations import Duration
 from .models import Returned
@@ -37,8 +37,22 @@ class SessionHandle:
     def stream(self, *, after: str = "") -> AsyncGenerator[StreamItem, None]:
         return self.client.stream(self.id, after=after)
 
-    async def signal(self, name: str, payload: object = None) -> None:
-        await self.client.signal(self.id, name, payload)
+    async def signal(self, name: str, payload: object = None, *, key: str | None = None) -> None:
+        await self.client.signal(self.id, name, payload, key=key)
+
+    async def update(
+        self,
+        name: str,
+        payload: object = None,
+        *,
+        key: str | None = None,
+        returns: type[Returned] | None = None,
+        timeout: Duration | None = None,
+    ) -> Returned:
+        return await self.client.update(self.id, name, payload, key=key, returns=returns, timeout=timeout)
+
+    async def published(self) -> dict[str, Any]:
+        return await self.client.published(self.id)
 
     async def approve(self, step: str = "", *, value: object = None, reason: str = "", digest: str = "") -> None:
         await self.client.approve(self.id, step, value=value, reason=reason, digest=digest)

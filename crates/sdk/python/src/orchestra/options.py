@@ -6,7 +6,7 @@ import asyncio
 import logging
 import random
 from collections.abc import Awaitable, Callable
-from dataclasses import KW_ONLY, dataclass
+from dataclasses import KW_ONLY, dataclass, field
 from typing import Any, Literal
 
 from .durations import Duration, to_millis, to_seconds
@@ -71,6 +71,16 @@ class Part:
             raise ValueError(f'kind: expected "model" or "tool", got {self.kind!r}')
         _check_classes("raises", self.raises)
         _check_classes("unsaved", self.unsaved)
+
+
+@dataclass(frozen=True)
+class ReservedPart(Part):
+    """A part whose kind tells the node what to do with its result."""
+
+    kind: Any = field(default="", kw_only=True)
+
+    def __post_init__(self) -> None:
+        pass
 
 
 @dataclass(frozen=True, kw_only=True)

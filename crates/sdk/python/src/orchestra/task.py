@@ -10,13 +10,14 @@ from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import Any, NoReturn, ParamSpec, TypeVar, overload
 
-from . import processes
+from . import processes, published
 from .conversation import Conversation, Link, unlinked
 from .durations import Duration
 from .failure import TaskFailed, build, encode
 from .models import Returned, returned_model
 from .options import Part, Usage
 from .parts import Parts
+from .updates import OpenQuestion, Update, Updates
 from .waits import Decision, Wait, first, question
 
 _F = TypeVar("_F", bound=Callable[..., Any])
@@ -78,6 +79,7 @@ class Task:
     conversation: Conversation | None = field(default=None, repr=False, compare=False)
     """The conversation in which it takes a turn, if its start has named one."""
     _call_conversation: Link = field(default=unlinked, repr=False, compare=False)
+    _feature_level: int = field(default=0, repr=False, compare=False)
 
     @property
     def history(self) -> list[dict[str, Any]]:
@@ -94,6 +96,15 @@ class Task:
             text = "`task.state` is kept with a conversation: start the task with `conversation=NAME`"
             raise TaskFailed(text, code="no_conversation", permanent=True)
         return self.conversation._visible_state()
+
+    @property
+    def waiting(self) -> list[OpenQuestion]:
+        """The questions that the handler is waiting for, oldest first: those of :meth:`ask`, and of the adapters."""
+        return self._updates.questions()
+
+    @functools.cached_property
+    def _updates(self) -> Updates:
+        return Updates(self._parts)
 
     @property
     def in_part(self) -> bool:
@@ -121,6 +132,12 @@ class Task:
         could not be sent yet, the line `[output dropped]` replaces further text.
         """
         self._write(str(text))
+
+    def set(self, name: str, value: object) -> None:
+        """Publishes JSON of at most 64 KiB, which clients read with `published` without waking the handler. A session
+        may have 64 names. This never waits, and works in any thread. The value is saved before the task goes on to its
+        next result, wait or end, and a replay does not bring back an older one."""
+        self._parts.publish(name, published.checked(name, value))
 
     @overload
     def run(
@@ -171,6 +188,32 @@ class Task:
         worker. Raises `TimeoutError` if there is none within `timeout`."""
         return self._parts.suspend(Wait(name, timeout, "signal", name, returns=returns))
 
+    def on_update(self, name: str, function: Callable[[Any], object], *, takes: type | None = None) -> None:
+        """From now on, answers each update of this name with what `function` returns for its payload, or for the type
+        `takes` built from that. A permanent `TaskFailed` refuses the update; any other error fails the attempt.
+
+        Updates arrive while the handler waits, also for a person. The function is part of the handler: it is replayed,
+        so its effects belong in parts, and it may wait too, while further updates arrive. The task ends or starts over
+        only when all are answered. To wait for something that they change, use :meth:`wait_until`, not an asyncio lock
+        or event.
+        """
+        self._updates.register(name, function, takes)
+
+    @_like_async
+    def update(self, name: str, timeout: Duration | None = None) -> Coroutine[Any, Any, Update]:
+        """Waits for one update like :meth:`signal`. It is refused if the handler ends or starts over without a reply."""
+        return self._updates.receive(name, timeout)
+
+    async def wait_until(self, condition: Callable[[], object], timeout: Duration | None = None) -> None:
+        """Waits like :meth:`sleep` until updates have made a condition true. Raises `TimeoutError` after `timeout`."""
+        if not condition() and not await self._parts.suspend(Wait("until", timeout, condition=condition)):
+            raise TimeoutError("the condition has not come true in time")
+
+    async def withdraw(self, question: OpenQuestion | None = None, reason: str = "") -> bool:
+        """Takes one of :attr:`waiting` out of the inbox, or all of them, and returns whether there was any. To whoever
+        has asked, it is rejected with this reason, even if a person has approved it meanwhile."""
+        return await self._updates.withdraw(question, reason)
+
     @_like_async
     def call(
         self,
@@ -200,17 +243,23 @@ class Task:
         value: object = None,
         *,
         name: str = "ask",
+        by: str | None = None,
         timeout: Duration | None = None,
         returns: type[Returned] | None = None,
     ) -> Coroutine[Any, Any, Decision[Returned]]:
         """Puts a question into the inbox, and waits until a person approves, edits or rejects `value`. Raises
-        `TimeoutError` after `timeout`. Only the first 4 KiB of `prompt` are shown.
+        `TimeoutError` after `timeout`. Only the first 4 KiB of `prompt` are shown. `by` is the access role that the
+        person must have.
 
         A saved decision holds only for this very prompt and value. If either has changed, the person is asked again.
         """
-        return self._ask(question(name, prompt, value, timeout, returns))
+        return self._ask(question(name, prompt, value, timeout, returns, by))
 
     def _ask(self, wait: Wait) -> Coroutine[Any, Any, Any]:
+        # A node of release 0.4 would let anybody decide.
+        if "role" in wait.fields and self._feature_level == 4:
+            text = "a question to a role needs a higher feature level: run `orchestra cluster finalize`"
+            self._parts.refuse(TaskFailed(text, code="not_supported", permanent=True))
         return self.conversation._ask(wait) if self.conversation else self._parts.suspend(wait)
 
     async def wait_any(self, *waits: Awaitable[_T]) -> tuple[int, _T]:
@@ -223,6 +272,12 @@ class Task:
     async def renew(self, input: object) -> NoReturn:
         """Ends the handler, and lets the task start over with another input, without its saved results and with a new
         idempotency key. The session keeps its signals, and the number of the attempt stays the same."""
+        if not self.in_part:
+            await self._finish_updates("started over")
         if self.conversation and not self.in_part:
             await self.conversation._save_state("renew:state", by_name=True)
         await self._parts.renew(await encode(input, "the new input"))
+
+    async def _finish_updates(self, how: str) -> None:
+        if "_updates" in vars(self):
+            await self._updates.finish(how)

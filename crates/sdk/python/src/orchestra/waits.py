@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Awaitable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Any, Generic, Literal, TypeVar
@@ -51,6 +51,17 @@ class Wait:
     returns: Any = None
     by_name: bool = False
     """As for a :class:`Part`."""
+    convert: Callable[[Any], Any] | None = None
+    """Makes the result of a signal from its payload."""
+    condition: Callable[[], object] | None = None
+    """Ends a timer early. It is looked at whenever the handler has moved."""
+    is_passive: bool = False
+    """Whether it is listed with the other waits, but is no reason to give the task back."""
+
+    @property
+    def is_local(self) -> bool:
+        """Whether a node has nothing to wait for."""
+        return self.condition is not None and self.timeout is None
 
     def check(self) -> None:
         if self.timeout is not None and not to_seconds(self.timeout) * 1000 < _WAIT_MS_MAX:
@@ -78,6 +89,8 @@ class Wait:
         return bool(value == (saved["value"] if saved["decision"] == "approve" else saved.get("shown", value)))
 
     def result(self, saved: Any) -> Any:
+        if self.convert is not None:
+            return self.convert(saved)
         if self.event != "question":
             return build(self.returns, saved, f"the result of {self.name!r}") if self.event else None
         # An edited model is a model again.
@@ -90,8 +103,17 @@ class Wait:
         return TimeoutError(f"no {what} {self.name!r} within {to_seconds(self.timeout or 0)} seconds")
 
 
-def question(name: str, prompt: str, value: object, timeout: Duration | None = None, returns: Any = None) -> Wait:
-    return Wait(name, timeout, "question", {"prompt": cut(prompt, _PROMPT_BYTES_MAX)}, value, returns)
+def question(
+    name: str, prompt: str, value: object, timeout: Duration | None = None, returns: Any = None, by: str | None = None
+) -> Wait:
+    fields = {"prompt": cut(prompt, _PROMPT_BYTES_MAX)}
+    return Wait(name, timeout, "question", fields if by is None else {**fields, "role": check_role(by)}, value, returns)
+
+
+def check_role(by: str) -> str:
+    if not isinstance(by, str) or not by:
+        raise ValueError(f'expected the name of an access role, such as "finance", got {by!r:.200}')
+    return by
 
 
 async def first(waits: Iterable[Awaitable[_T]]) -> tuple[int, _T]:

@@ -459,6 +459,7 @@ async def new_task(
         timeout=timeout,
         resources=Resources(assigned.resources.memory_bytes or None, assigned.resources.millicpus / 1000 or None),
         _parts=make_parts(journal, timeout),
+        _feature_level=assigned.feature_level,
         **links,
     )
 
@@ -466,8 +467,14 @@ async def new_task(
 async def call_handler(handler: Handler, task: Task) -> Any:
     current.set(task)
     if task._parts.journal.has(conversation.OPENING):
-        return await conversation.take_turn(task, lambda: processes.call(task.id, handler, task))
-    return await processes.call(task.id, handler, task)
+        return await conversation.take_turn(task, lambda: _call_and_finish(handler, task))
+    return await _call_and_finish(handler, task)
+
+
+async def _call_and_finish(handler: Handler, task: Task) -> Any:
+    output = await processes.call(task.id, handler, task)
+    await task._finish_updates("ended")
+    return output
 
 
 def _stop_all() -> None:

@@ -34,6 +34,8 @@ class Terms:
     allowed: Sequence[str] = ("approve", "edit", "reject")
     roots: _changes.Roots = field(default_factory=dict)
     """What a tool may have changed before it asked for approval itself."""
+    by: str | None = None
+    """The access role of those who may decide."""
 
 
 async def review(task: Task, call: ToolCall, terms: Terms, request: Request | None = None) -> Verdict:
@@ -95,7 +97,7 @@ def _name(request: Request) -> str:
 
 async def _decide(task: Task, request: Request, call: ToolCall, terms: Terms) -> Verdict:
     request.is_reviewed = True
-    name, allowed, note = call.name, terms.allowed, ""
+    name, allowed, by, note = call.name, terms.allowed, terms.by, ""
     prompt = terms.prompt or f"May the agent call the tool {call.name}?"
     if request.key:
         if not request.runs and has_result(task, request) and not is_skipped(task, request):
@@ -107,15 +109,15 @@ async def _decide(task: Task, request: Request, call: ToolCall, terms: Terms) ->
                 await _changes.record(task, tool_part(request, call), lambda: asyncio.sleep(0), terms.roots)
 
         async def asked() -> Any:
-            return {"prompt": prompt, "allowed": allowed}
+            return {"prompt": prompt, "allowed": allowed, "by": by}
 
         # A node tells a worker of decisions, but not of the questions that are still open.
         name = _name(request)
         saved = await record(task, Part(f"asked:{name}", by_name=True), asked)
-        prompt, allowed = saved["prompt"], saved["allowed"]
+        prompt, allowed, by = saved["prompt"], saved["allowed"], by or saved.get("by")
     arguments = shown(call.arguments)
     while True:
-        asking = question(f"approve:{name}", note + prompt, arguments, terms.timeout)
+        asking = question(f"approve:{name}", note + prompt, arguments, terms.timeout, by=by)
         try:
             decision = await task._ask(replace(asking, by_name=bool(request.key)))
         except TimeoutError:

@@ -96,9 +96,11 @@ async def invoke(
     *,
     context: Any = None,
     approval_timeout: Duration | None = None,
+    approval_by: str | None = None,
 ) -> Any:
     """`agent.ainvoke` for an agent with interrupts or a checkpointer, in a handler. Each interrupt goes to the inbox,
-    and the agent resumes with the decision, or with a rejection after `approval_timeout`.
+    and the agent resumes with the decision, or with a rejection after `approval_timeout`. Only people with the access
+    role `approval_by` may decide.
 
     Every run of the handler starts from the checkpoint that the thread had in the first, so its input counts once.
     Of a graph without the middleware, each node is a part, as with `orchestra.adapters.langgraph.run_graph`.
@@ -106,7 +108,8 @@ async def invoke(
     task = current_task()
     if task is None:
         raise RuntimeError("invoke() needs a task: call it in a handler, or use agent.ainvoke()")
-    return await _runs.Runner(task, agent, context, approval_timeout, is_graph=False).run(input, config)
+    terms = _approvals.Terms(approval_timeout, by=approval_by)
+    return await _runs.Runner(task, agent, context, terms, is_graph=False).run(input, config)
 
 
 async def _call_model(

@@ -47,12 +47,13 @@ class OrchestraRunner(AgentRunner):
     """In a handler, saves each call of a model, a tool or a session as a part, and `Runner.run` puts calls that need
     approval into the inbox. Anywhere else it does nothing.
 
-    A call that nobody has decided on within `approval_timeout` is rejected.
+    A call that nobody has decided on within `approval_timeout` is rejected. Only people with the access role
+    `approval_by` may decide.
     """
 
-    def __init__(self, *, approval_timeout: Duration | None = None) -> None:
+    def __init__(self, *, approval_timeout: Duration | None = None, approval_by: str | None = None) -> None:
         super().__init__()
-        self.approval_timeout = approval_timeout
+        self.approval_timeout, self.approval_by = approval_timeout, approval_by
 
     async def run(self, starting_agent: Agent[Any], input: Any, **options: Any) -> RunResult:
         if (task := _calls.recording_task()) is None:
@@ -103,7 +104,9 @@ async def decide(result: RunResult | RunResultStreaming) -> RunState[Any]:
 
 
 async def _decide(task: Task, result: RunResult | RunResultStreaming, runner: AgentRunner) -> RunState[Any]:
-    terms = _approvals.Terms(runner.approval_timeout if isinstance(runner, OrchestraRunner) else None)
+    terms = _approvals.Terms()
+    if isinstance(runner, OrchestraRunner):
+        terms = _approvals.Terms(runner.approval_timeout, by=runner.approval_by)
     state, items = result.to_state(), result.interruptions
     calls = [_calls.ToolCall(item.call_id or "", item.name or "", _parsed(item.arguments)) for item in items]
     for item, verdict in zip(items, await _approvals.review_all(task, calls, terms), strict=True):

@@ -6,6 +6,7 @@ import time
 import uuid
 from collections import Counter
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from contextvars import ContextVar
 from datetime import datetime, timedelta, timezone
 from typing import Any, cast
@@ -47,7 +48,8 @@ class OrchestraDurability(durable_exec.BaseDurabilityCapability[AgentDepsT]):
     """In a handler, saves each call of the agent's models and tools as a part, and puts calls that need approval into
     the inbox. Anywhere else it does nothing.
 
-    A call that nobody has decided on within `approval_timeout` is rejected.
+    A call that nobody has decided on within `approval_timeout` is rejected. Only people with the access role
+    `approval_by` may decide.
     """
 
     engine_spec = durable_exec.DurabilityEngineSpec(
@@ -72,9 +74,10 @@ class OrchestraDurability(durable_exec.BaseDurabilityCapability[AgentDepsT]):
         event_stream_handler: EventStreamHandler[AgentDepsT] | None = None,
         name: str | None = None,
         approval_timeout: Duration | None = None,
+        approval_by: str | None = None,
     ) -> None:
         super().__init__(models=models, event_stream_handler=event_stream_handler, name=name)
-        self._approval_timeout = approval_timeout
+        self._terms = _approvals.Terms(approval_timeout, by=approval_by)
 
     @property
     def in_durable_context(self) -> bool:
@@ -120,7 +123,7 @@ class OrchestraDurability(durable_exec.BaseDurabilityCapability[AgentDepsT]):
         if task is None or task.in_part or not requests.approvals:
             return None
         calls = [_tool_call(part) for part in requests.approvals]
-        results, terms = DeferredToolResults(), _approvals.Terms(self._approval_timeout, roots={"deps": ctx.deps})
+        results, terms = DeferredToolResults(), replace(self._terms, roots={"deps": ctx.deps})
         for call, verdict in zip(calls, await _approvals.review_all(task, calls, terms), strict=True):
             results.approvals[call.id] = (
                 ToolDenied(verdict.refusal) if verdict.refusal else ToolApproved(override_args=verdict.edit)

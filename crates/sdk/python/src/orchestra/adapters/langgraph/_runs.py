@@ -6,6 +6,7 @@ import asyncio
 import json
 import secrets
 import uuid
+from dataclasses import replace
 from typing import Any
 from weakref import WeakKeyDictionary
 
@@ -37,23 +38,25 @@ async def run_graph(
     *,
     context: Any = None,
     approval_timeout: Duration | None = None,
+    approval_by: str | None = None,
 ) -> Any:
     """`graph.ainvoke` for a handler. Each node is a part, so the graph goes on after its last finished nodes, with any
     checkpointer or none. Its models write to the session's stream, and count towards its usage.
 
     Each interrupt goes to the inbox, and the graph resumes with the decision, or with a rejection after
-    `approval_timeout`.
+    `approval_timeout`. Only people with the access role `approval_by` may decide.
     """
     task = current_task()
     if task is None:
         raise RuntimeError("run_graph() needs a task: call it in a handler, or use graph.ainvoke()")
-    return await Runner(task, graph, context, approval_timeout, is_graph=True).run(input, config)
+    terms = _approvals.Terms(approval_timeout, by=approval_by)
+    return await Runner(task, graph, context, terms, is_graph=True).run(input, config)
 
 
 class Runner:
-    def __init__(self, task: Task, graph: _Graph, context: Any, timeout: Duration | None, *, is_graph: bool) -> None:
+    def __init__(self, task: Task, graph: _Graph, context: Any, terms: _approvals.Terms, *, is_graph: bool) -> None:
         """Without `is_graph`, as for `invoke`, models are not made to stream, and a breakpoint ends the run."""
-        self._task, self._graph, self._context, self._timeout = task, graph, context, timeout
+        self._task, self._graph, self._context, self._terms = task, graph, context, terms
         self._is_graph = is_graph
         self._run, self._key = _nodes.Run(), ""
 
@@ -96,7 +99,7 @@ class Runner:
 
     async def ask(self, prompt: str, value: object) -> Any:
         try:
-            decision = await self._task.ask(prompt, _calls.shown(value), timeout=self._timeout)
+            decision = await self._task.ask(prompt, _calls.shown(value), by=self._terms.by, timeout=self._terms.timeout)
         except TimeoutError:
             return False
         return decision.value if decision.decision == "edit" else decision.approved
@@ -105,7 +108,7 @@ class Runner:
         call = _calls.ToolCall(action.get("tool_call_id", ""), action["name"], action["args"])
         # No middleware has seen such a call, but another agent may have made one like it.
         request = _calls.Request(call) if interrupt.id in self._run.own_interrupts else None
-        terms = _approvals.Terms(self._timeout, action.get("description", ""), allowed)
+        terms = replace(self._terms, prompt=action.get("description", ""), allowed=allowed)
         return await _approvals.review(self._task, call, terms, request)
 
     def note(self, answer: Any, is_approval: bool) -> Any:
