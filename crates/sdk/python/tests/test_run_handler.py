@@ -9,8 +9,8 @@ from datetime import timedelta
 
 import pytest
 
-from orchestra import Part, Retry, TaskFailed, current_task, rehearsal
-from orchestra.testing import Child, Decide, Question, ReplayDiffers, Signal, arun_handler, run_handler
+from orchestra import Part, Retry, TaskFailed, current_task, handler_runs, rehearsal, script
+from orchestra.testing import Chat, Child, Decide, Question, ReplayDiffers, Signal, arun_handler, run_handler
 
 DAY = 86400
 
@@ -75,7 +75,11 @@ def test_time_jumps_to_whatever_is_next():
         _ = run.output
 
 
-def test_a_handler_that_would_never_end_is_stopped():
+def test_a_handler_that_would_never_end_is_stopped(monkeypatch):
+    monkeypatch.setattr(script, "_TIMERS_MAX", 10)
+    monkeypatch.setattr(handler_runs, "_RENEWALS_MAX", 10)
+    monkeypatch.setattr(rehearsal, "_REPLAYS_MAX", 5)
+
     async def sleeps(task):
         while True:
             await task.sleep(1)
@@ -84,7 +88,7 @@ def test_a_handler_that_would_never_end_is_stopped():
         await task.renew(task.input + 1)
 
     with pytest.raises(AssertionError, match="pass `until`"):
-        run_handler(sleeps, replay_after_each_part=False)
+        run_handler(sleeps)
     with pytest.raises(AssertionError, match="started over"):
         run_handler(renews, 0)
 
@@ -176,6 +180,31 @@ async def needs_what_a_part_has_loaded(task):
 def test_a_replay_that_differs_is_named(handler, message):
     with pytest.raises(ReplayDiffers, match=message):
         run_handler(handler, decisions=["approve"])
+
+
+def test_runs_are_the_turns_of_a_chat():
+    async def handler(task):
+        task.state["turns"] += 1
+        if task.input == "refund":
+            await task.ask("Refund?", 20)
+        if task.input == "never mind":
+            return await task.conversation.withdraw(task.conversation.waiting[0])
+        await task.run(Part("track", kind="tool"), lambda: "T1")
+        return [message["content"] for message in task.history]
+
+    chat = Chat([("hi", "hello")], {"turns": 1})
+    assert run_handler(handler, "where?", conversation=chat).output == ["hi", "hello"]
+    assert run_handler(handler, "refund", conversation=chat).waiting == ["a decision on 'Refund?'"]
+    assert run_handler(handler, "never mind", conversation=chat).output is True
+    assert "T1" in run_handler(handler, "again", conversation=chat).output
+    assert [prompt for prompt, _ in chat.history] == ["hi", "where?", "never mind", "again"]
+    assert (chat.state, chat.waiting, chat.withdrawn[0].value) == ({"turns": 5}, [], 20)
+
+    async def stores_a_lost_seat(task):
+        task.state["seat"] = await loses_its_seat(task)
+
+    with pytest.raises(ReplayDiffers, match=r"'pick' leaves the state {'seat': '12A'}, but a replay leaves"):
+        run_handler(stores_a_lost_seat, conversation=Chat())
 
 
 def test_without_replays_the_handler_runs_undisturbed():

@@ -1,6 +1,7 @@
 /** Tests of handlers that need no node. */
 
 import { randomUUID } from "node:crypto";
+import type { Chat } from "./chat.js";
 import { describeEnding, waitsOf } from "./differences.js";
 import { encode, failure, restore } from "./failure.js";
 import { parse, type Saved, type Value } from "./json.js";
@@ -12,6 +13,8 @@ import type { Task } from "./task.js";
 const RENEWALS_MAX = 1_000;
 
 export interface RunHandlerOptions extends ScriptOptions {
+  /** The task takes a turn in it. */
+  conversation?: Chat;
   /** By default true. */
   replayAfterEachPart?: boolean;
   /** As for a worker. */
@@ -50,16 +53,25 @@ export async function runHandler<Input = Value, Output = Value>(
   input?: NoInfer<Input>,
   options: RunHandlerOptions = {},
 ): Promise<HandlerRun<Saved<Output>>> {
-  const { replayAfterEachPart: replays = true, concurrentWaits, ...scripted } = options;
+  const { replayAfterEachPart: replays = true, concurrentWaits, conversation, ...scripted } = options;
   if (typeof handler !== "function") throw new TypeError("expected a handler, which is a function that takes a task");
   const [script, texts] = [new Script(scripted), [] as string[]];
   const write = (text: string) => texts.push(text);
-  const stage = { handler, script, session: randomUUID(), replays, concurrentWaits, write };
+  const stage = {
+    handler,
+    script,
+    session: randomUUID(),
+    replays,
+    concurrentWaits,
+    write,
+    callConversation: conversation?.link,
+  };
   const parts: HandlerRun["parts"] = [];
   for (let text = await encode(input, "the input"), renewals = 0; renewals <= RENEWALS_MAX; ) {
-    const rehearsal = new Rehearsal(stage, text);
+    const rehearsal = new Rehearsal(stage, text, conversation ? [await conversation.opening()] : []);
     const ending = await rehearsal.play();
     if ("error" in ending) throw restore(failure(ending.error), ending.error);
+    await conversation?.note(stage.session, text, rehearsal.saved, ending);
     for (const { name, part, output_json = "null" } of rehearsal.saved.filter((result) => script.isPart(result))) {
       parts.push({
         name,

@@ -7,6 +7,7 @@
 
 import { setMaxListeners } from "node:events";
 import { setImmediate } from "node:timers/promises";
+import type { Link } from "./conversation.js";
 import type * as messages from "./generated/messages.js";
 import { callHandler } from "./handler.js";
 import { parse } from "./json.js";
@@ -28,6 +29,7 @@ export interface OfflineOptions {
   noteCall?(call: Call): void;
   /** Gets the task's output. */
   write?(text: string): void;
+  callConversation?: Link;
   /** Further members of the host. */
   host?: Partial<Host>;
 }
@@ -79,7 +81,8 @@ export class OfflineRun {
     const run = { assigned, controller, parts: this.parts, bill: new Bill(assigned.id, () => {}) };
     const output = (text: string) => options.write?.(String(text));
     const input = parse(assigned.input_json || "null");
-    this.#start = () => callHandler(handler, run, { input, canceled, progress() {}, output });
+    const { callConversation } = options;
+    this.#start = () => callHandler(handler, run, { input, canceled, progress() {}, output, callConversation });
   }
 
   get held(): Call[] {

@@ -8,13 +8,15 @@
  */
 
 import { randomUUID } from "node:crypto";
+import { inspect, isDeepStrictEqual } from "node:util";
+import type { Link } from "./conversation.js";
 import { Calls, describeEnding, isSame, ReplayDiffers, waitsOf } from "./differences.js";
 import type * as messages from "./generated/messages.js";
 import { type Call, OfflineRun } from "./offline.js";
 import { scopes } from "./order.js";
 import type { Ending } from "./parts.js";
 import type { Script } from "./script.js";
-import type { Handler } from "./task.js";
+import type { Handler, Task } from "./task.js";
 
 /** The cost of replays grows with the square of their number. After so many, a run goes on to the end. */
 const REPLAYS_MAX = 200;
@@ -27,6 +29,7 @@ export interface Stage {
   readonly session: string;
   readonly replays: boolean;
   readonly concurrentWaits?: boolean;
+  readonly callConversation?: Link;
   write(text: string): void;
 }
 
@@ -38,6 +41,7 @@ interface Player {
   /** The names of those that it has made. */
   readonly parts: string[];
   writes: number;
+  task?: Task;
 }
 
 /** A task, from its start until it ends, starts over, or waits for what the script does not have. */
@@ -51,10 +55,10 @@ export class Rehearsal {
   #writes = 0;
   #hasStalled = false;
   #hasFailed = false;
-  saved: messages.SavedResult[] = [];
+  saved: messages.SavedResult[];
 
-  constructor(stage: Stage, input_json: string) {
-    this.#stage = stage;
+  constructor(stage: Stage, input_json: string, saved: messages.SavedResult[]) {
+    [this.#stage, this.saved] = [stage, saved];
     const names = { session: stage.session, step: "test", queue: "test", traceparent: "" };
     this.#task = { ...names, input_json, idempotency_key: randomUUID(), attempt: 1 };
   }
@@ -95,9 +99,14 @@ export class Rehearsal {
   }
 
   #start(): Player {
-    const { handler, replays, concurrentWaits } = this.#stage;
+    const { replays, concurrentWaits, callConversation } = this.#stage;
+    const handler: Handler = (task) => {
+      player.task = task;
+      return this.#stage.handler(task);
+    };
     const run = new OfflineRun(handler, { ...this.#task, id: randomUUID(), saved: this.saved } as messages.Task, {
       concurrentWaits,
+      callConversation,
       mayBegin: (call) => this.#mayBegin(player, call),
       noteCall: replays ? (call) => this.#calls.note(call) : undefined,
       write: (text) => this.#noteText(player, text),
@@ -169,16 +178,24 @@ export class Rehearsal {
       this.#checkSkipped(replay);
     }
     for (const player of earlier) {
-      const { run, parts } = player;
+      const { run } = player;
       if (waitsOf(player.ending).length > 0 && run.saved.length < this.saved.length) {
         if (!run.resume(this.saved)) continue;
         await this.#go(player);
       }
-      if (this.#isStuck(player) || isSame(player.ending, replay.ending)) continue;
-      const made = parts.length > 0 ? `made the part ${JSON.stringify(parts[0])}` : "came before";
-      const [one, other] = [player, replay].map(({ ending, run }) => describeEnding(ending, run.held));
-      throw new ReplayDiffers(`the run of the handler that ${made} ${one}, but a replay ${other}`);
+      if (!this.#isStuck(player)) this.#checkSame(player, replay);
     }
+  }
+
+  #checkSame(player: Player, replay: Player): void {
+    const states = [player, replay].map(({ task }) => task?.conversation && task.state);
+    const hasSameEnd = isSame(player.ending, replay.ending);
+    if (hasSameEnd && (this.#hasFailed || isDeepStrictEqual(states[0], states[1]))) return;
+    const [one, other] = hasSameEnd
+      ? states.map((state) => `leaves the state ${inspect(state)}`)
+      : [player, replay].map(({ ending, run }) => describeEnding(ending, run.held));
+    const made = player.parts.length > 0 ? `made the part ${JSON.stringify(player.parts[0])}` : "came before";
+    throw new ReplayDiffers(`the run of the handler that ${made} ${one}, but a replay ${other}`);
   }
 
   /** Whether a run has come to a part that was made but not saved, such as one whose error ended the handler. */

@@ -13,6 +13,7 @@ import type { SessionHandle } from "./handle.js";
 import type { WaitOptions } from "./sessions.js";
 import type { Worker } from "./worker.js";
 
+export { Chat } from "./chat.js";
 export { ReplayDiffers } from "./differences.js";
 export { type HandlerRun, type RunHandlerOptions, runHandler } from "./handler-runs.js";
 export type { Decide, Signal } from "./script.js";

@@ -5,7 +5,7 @@ import { test } from "node:test";
 import { generateText, stepCountIs, streamText, tool } from "ai";
 import { currentTask, TaskFailed } from "orchestra-sdk";
 import { durable } from "orchestra-sdk/ai";
-import { runHandler } from "orchestra-sdk/testing";
+import { Chat, runHandler } from "orchestra-sdk/testing";
 import { z } from "zod";
 import { scripted, told } from "./models.js";
 
@@ -127,6 +127,29 @@ test("a replay that differs is named", async () => {
     await assert.rejects(runHandler(handler, null, script), { name: "ReplayDiffers", message });
   }
   assert.equal((await runHandler(losesItsSeat, null, { replayAfterEachPart: false })).output, "12A");
+});
+
+test("runs are the turns of a chat", async () => {
+  const handler = async (task) => {
+    task.state.turns++;
+    if (task.input === "refund") await task.ask("Refund?", 20);
+    if (task.input === "never mind") return task.conversation.withdraw(task.conversation.waiting[0]);
+    await task.run("track", () => "T1", { kind: "tool" });
+    return task.history.map(({ content }) => content);
+  };
+  const chat = new Chat({ history: [["hi", "hello"]], state: { turns: 1 } });
+  const say = (text) => runHandler(handler, text, { conversation: chat });
+  assert.deepEqual((await say("where?")).output, ["hi", "hello"]);
+  assert.deepEqual((await say("refund")).waiting, ['a decision on "Refund?"']);
+  assert.equal((await say("never mind")).output, true);
+  assert.ok((await say("again")).output.includes("T1"));
+  assert.deepEqual([chat.history.length, chat.state, chat.waiting, chat.withdrawn[0].value], [4, { turns: 5 }, [], 20]);
+
+  async function storesALostSeat(task) {
+    task.state.seat = await losesItsSeat(task);
+  }
+  const message = /"pick" leaves the state .*12A.*, but a replay leaves/;
+  await assert.rejects(runHandler(storesALostSeat, null, { conversation: new Chat() }), message);
 });
 
 test("a lock of an earlier run is released", async () => {

@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from typing import Any, Literal, ParamSpec, TypeVar
 
 from . import differences, script, wire
+from .chat import Chat
 from .durations import Duration
 from .failure import encode
 from .rehearsal import Rehearsal
@@ -65,6 +66,7 @@ async def arun_handler(
     signals: Iterable[Signal | tuple[str, object]] = (),
     decisions: Iterable[Decide | Literal["approve", "reject"]] = (),
     children: Mapping[str, object] | None = None,
+    conversation: Chat | None = None,
     until: Duration | None = None,
     replay_after_each_part: bool = True,
     concurrent_waits: bool = False,
@@ -73,7 +75,8 @@ async def arun_handler(
 
     `signals` and `decisions` are used in their order. `children` has, for each workflow or queue, the output, an
     exception, or a function of the input. Time jumps to whatever is next, but not beyond `until`. What the handler
-    leaves of the script is an `AssertionError`. If it fails, there is no retry, and this raises `TaskFailed`.
+    leaves of the script is an `AssertionError`. If it fails, there is no retry, and this raises `TaskFailed`. With
+    `conversation`, the task takes a turn in that.
 
     Unless `replay_after_each_part` is false, the handler is replayed after each of its first 200 parts and waits, and
     at its end. That calls no part's function again. :class:`ReplayDiffers` is raised if a replay makes other calls,
@@ -86,8 +89,10 @@ async def arun_handler(
     input_json, renewals = await encode(input, "the input"), 0
     while True:
         options = {"replays": replay_after_each_part, "concurrent_waits": concurrent_waits}
-        rehearsal = Rehearsal(handler, input_json, world, texts.append, session=session, **options)
+        rehearsal = Rehearsal(handler, input_json, world, texts.append, session=session, chat=conversation, **options)
         outcome = await rehearsal.play()
+        if conversation:
+            conversation._note(session, input_json, rehearsal.saved, outcome)
         run.parts += [await _saved_part(result) for result in rehearsal.saved if world.is_part(result)]
         if not outcome.HasField("renew_json"):
             break

@@ -68,7 +68,8 @@ class Run:
         """Gets the task's output."""
 
     @classmethod
-    async def of(cls, handler: Handler, assigned: wire.Task, *, concurrent_waits: bool = False) -> Run:
+    async def of(cls, handler: Handler, assigned: wire.Task, *, concurrent_waits: bool = False, **links: Any) -> Run:
+        """`links` are further fields of the task."""
         run = cls(handler, assigned)
 
         def make_parts(saved: journal.Journal, timeout: float | None) -> Parts:
@@ -77,7 +78,7 @@ class Run:
         def write(text: str) -> None:
             run.write(text)
 
-        run.task = await new_task(assigned, run.saved, make_parts, _report=lambda *_: None, _write=write)
+        run.task = await new_task(assigned, run.saved, make_parts, _report=lambda *_: None, _write=write, **links)
         return run
 
     @property

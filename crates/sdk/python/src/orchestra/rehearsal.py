@@ -14,6 +14,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from . import differences, wire
+from .chat import Chat
 from .differences import ReplayDiffers
 from .failure import TaskFailed, restore
 from .offline import Call, Run
@@ -50,6 +51,7 @@ class Rehearsal:
         session: str,
         replays: bool,
         concurrent_waits: bool,
+        chat: Chat | None,
     ) -> None:
         self._handler, self._script, self._write = handler, script, write
         self._replays, self._concurrent_waits = replays, concurrent_waits
@@ -61,7 +63,8 @@ class Rehearsal:
         self._begun: set[str] = set()
         self._writes = 0
         self._has_stalled = self._has_failed = False
-        self.saved: list[wire.SavedResult] = []
+        self._links = {"_call_conversation": chat._call} if chat else {}
+        self.saved = [chat._opening()] if chat else []
 
     async def play(self) -> wire.Outcome:
         """Raises `ReplayDiffers`, or the `TaskFailed` of the handler."""
@@ -101,7 +104,7 @@ class Rehearsal:
 
     async def _start(self) -> _Player:
         assigned = wire.Task(id=uuid.uuid4().hex, step="test", queue="test", saved=self.saved, **self._task)
-        run = await Run.of(self._handler, assigned, concurrent_waits=self._concurrent_waits)
+        run = await Run.of(self._handler, assigned, concurrent_waits=self._concurrent_waits, **self._links)
         player = _Player(run, len(self.saved))
         run.may_begin = lambda call: self._may_begin(player, call)
         run.write = lambda text: self._note_text(player, text)
@@ -171,10 +174,19 @@ class Rehearsal:
                 if not player.run.resume(self.saved):
                     continue
                 await self._go(player)
-            if not self._is_stuck(player) and not differences.is_same(player.outcome, replay.outcome):
-                made = f"made the part {player.parts[0]!r}" if player.parts else "came before"
-                one, other = (differences.ending(one.outcome, one.run.held) for one in (player, replay))
-                raise ReplayDiffers(f"the run of the handler that {made} {one}, but a replay {other}")
+            if not self._is_stuck(player):
+                self._check_same(player, replay)
+
+    def _check_same(self, player: _Player, replay: _Player) -> None:
+        states = [run.task.conversation and run.task.conversation._state for run in (player.run, replay.run)]
+        if not differences.is_same(player.outcome, replay.outcome):
+            one, other = (differences.ending(one.outcome, one.run.held) for one in (player, replay))
+        elif states[0] != states[1] and not self._has_failed:
+            one, other = (f"leaves the state {state!r:.500}" for state in states)
+        else:
+            return
+        made = f"made the part {player.parts[0]!r}" if player.parts else "came before"
+        raise ReplayDiffers(f"the run of the handler that {made} {one}, but a replay {other}")
 
     def _is_stuck(self, player: _Player) -> bool:
         """Whether a run has come to a part that was made but not saved, such as one whose error ended the handler."""

@@ -98,7 +98,9 @@ class Script:
 
     def is_part(self, result: wire.SavedResult) -> bool:
         """As opposed to the end of a wait, or a note of the SDK."""
-        is_note = result.name.startswith(("#format", "#usage")) or result.name.endswith("#canceled")
+        is_note = result.name.startswith(("#format", "#usage", "#set", "conversation:")) or result.name.endswith(
+            "#canceled"
+        )
         return not is_note and result.name not in self._opened
 
     async def answer(self, waits: Sequence[wire.Awaited]) -> wire.SavedResult | None:

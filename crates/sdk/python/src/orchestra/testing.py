@@ -17,6 +17,7 @@ from pathlib import Path
 
 from . import wire
 from .blocking import BlockingClient, LoopThread
+from .chat import Chat
 from .client import Client
 from .differences import ReplayDiffers
 from .durations import Duration, to_millis
@@ -25,6 +26,7 @@ from .script import Child, Decide, Question, Signal
 from .worker import Worker
 
 __all__ = [
+    "Chat",
     "Child",
     "Decide",
     "HandlerRun",
