@@ -212,7 +212,7 @@ def test_without_replays_the_handler_runs_undisturbed():
 
 
 def test_a_lock_of_an_earlier_run_is_released(monkeypatch):
-    monkeypatch.setattr(rehearsal, "_STALL", 0.05)
+    monkeypatch.setattr(rehearsal, "_STALL_TICKS", 5)
     lock = asyncio.Lock()
 
     async def handler(task):

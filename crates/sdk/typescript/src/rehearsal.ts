@@ -20,8 +20,11 @@ import type { Handler, Task } from "./task.js";
 
 /** The cost of replays grows with the square of their number. After so many, a run goes on to the end. */
 const REPLAYS_MAX = 200;
-/** A run that does nothing for so long may be waiting for a lock that an earlier one holds. */
-const STALL_MS = 2_000;
+/**
+ * A run that does nothing for so many ticks may be waiting for a lock that an earlier one holds. On a busy machine,
+ * ticks take longer, like the run itself.
+ */
+const [STALL_TICKS, TICK_MS] = [50, 20];
 
 export interface Stage {
   readonly handler: Handler;
@@ -119,11 +122,12 @@ export class Rehearsal {
   async #go(player: Player): Promise<void> {
     const { run } = player;
     const progress = () => run.calls.size + run.saved.length;
-    let before = progress();
+    let [before, idle] = [progress(), 0];
     const watch = setInterval(() => {
-      if (before === progress() && !run.parts.hasAbandoned) this.#release(player);
+      idle = before === progress() && !run.parts.hasAbandoned ? idle + 1 : 0;
       before = progress();
-    }, STALL_MS);
+      if (idle === STALL_TICKS) this.#release(player);
+    }, TICK_MS);
     try {
       player.ending = await run.go();
     } finally {

@@ -23,8 +23,9 @@ from .worker import Handler
 
 # The cost of replays grows with the square of their number. After so many, a run goes on to the end.
 _REPLAYS_MAX = 200
-# A run that does nothing for so many seconds may be waiting for a lock that an earlier one holds.
-_STALL = 2.0
+# A run that does nothing for so many ticks may be waiting for a lock that an earlier one holds. On a busy machine,
+# ticks take longer than these seconds, like the run itself.
+_STALL_TICKS, _TICK = 50, 0.02
 
 
 @dataclass(eq=False)
@@ -114,12 +115,13 @@ class Rehearsal:
         return player
 
     async def _go(self, player: _Player) -> None:
-        run, going = player.run, asyncio.ensure_future(player.run.go())
+        run, going, idle = player.run, asyncio.ensure_future(player.run.go()), 0
         try:
             while not going.done():
                 progress = len(run.calls), len(run.saved)
-                await asyncio.wait([going], timeout=_STALL)
-                if not going.done() and not run.is_busy and progress == (len(run.calls), len(run.saved)):
+                await asyncio.wait([going], timeout=_TICK)
+                idle = idle + 1 if not run.is_busy and progress == (len(run.calls), len(run.saved)) else 0
+                if idle == _STALL_TICKS:
                     await self._release(player)
         finally:
             going.cancel()
