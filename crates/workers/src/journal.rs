@@ -3,7 +3,7 @@
 //! It is read from its end, so the cost of a page does not depend on how long the chain is.
 
 use ids::{Digest, Seq, SessionId};
-use machine::{EventData, FailureClass, Key, Read, Row, SavedResult, Value, limits};
+use machine::{EventData, FailureClass, Key, Part, Read, Row, SavedResult, Value, limits};
 use offload::offload;
 use prost::Message as _;
 use proto::api::{self, saved_result::Result as Saved};
@@ -52,6 +52,8 @@ pub struct Link {
     /// Whether the task started over with it.
     pub is_renewal: bool,
     result: Option<(String, Stored)>,
+    /// What a worker is told of the result, so that it notices code which would repeat a call.
+    kind: Option<&'static str>,
 }
 
 /// A result whose value has not been read.
@@ -77,8 +79,10 @@ impl Link {
         let Some(Row::Event(event, digest)) = view.get(&Key::Event(session, seq)) else {
             return Err(Missing(seq));
         };
+        let mut kind = None;
         let (previous, result) = match &event.data {
             EventData::ResultSaved { previous, saved: SavedResult { name, result, part } } => {
+                kind = part.as_deref().and_then(kind_of);
                 let stored = match result {
                     Ok(output) => match Pin::of(part.as_deref()) {
                         Some(pin) => Stored::Opening(output.clone(), Box::new(pin)),
@@ -100,6 +104,7 @@ impl Link {
                     Some(signal) => answer(view, session, signal).ok_or(Missing(signal))?,
                     None => Stored::Elapsed,
                 };
+                kind = matches!(stored, Stored::Output(_)).then_some("signal");
                 (Some(*previous), Some((name.clone(), stored)))
             }
             // The wait has not ended, or its end is the event after this one.
@@ -109,7 +114,20 @@ impl Link {
             EventData::TaskRenewed { .. } => (None, None),
             _ => return Err(Missing(seq)),
         };
-        Ok(Self { digest, previous, is_renewal: matches!(event.data, EventData::TaskRenewed { .. }), result })
+        Ok(Self {
+            digest,
+            previous,
+            is_renewal: matches!(event.data, EventData::TaskRenewed { .. }),
+            result,
+            kind,
+        })
+    }
+}
+
+fn kind_of(part: &Part) -> Option<&'static str> {
+    match part.kind.as_str() {
+        Part::TOOL => Some(Part::TOOL),
+        kind => (kind == Part::MODEL || part.report.is_some()).then_some(Part::MODEL),
     }
 }
 
@@ -144,7 +162,8 @@ pub(crate) fn mark(seq: Seq, digest: Digest) -> String {
 }
 
 /// The number of the event in a mark.
-pub(crate) fn marked_event(mark: &str) -> Option<Seq> {
+#[must_use]
+pub fn marked_event(mark: &str) -> Option<Seq> {
     mark.split_once('-')?.0.parse().ok().map(Seq)
 }
 
@@ -196,7 +215,8 @@ pub fn read(view: &impl Read, session: SessionId, bounds: Bounds) -> Result<Page
             Stored::Elapsed => (Saved::Elapsed(true), None),
         };
         let failure_json = data.map(|data| String::from_utf8_lossy(&data).into_owned()).unwrap_or_default();
-        page.results.push(api::SavedResult { name, result: Some(result), failure_json, part: None });
+        let part = link.kind.map(|kind| api::Part { kind: kind.to_owned(), ..api::Part::default() });
+        page.results.push(api::SavedResult { name, result: Some(result), failure_json, part });
         page.journal.earlier -= 1;
     }
     page.results.reverse();

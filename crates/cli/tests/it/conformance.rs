@@ -41,8 +41,11 @@ fn interpret<'a>(
                 continue;
             }
             if let Some(name) = op["run"].as_str() {
-                let described =
-                    if op.get("usage").is_some() { Part::model(name).input(op) } else { Part::new(name) };
+                let described = match op["kind"].as_str() {
+                    Some("tool") => Part::tool(name),
+                    None if op.get("usage").is_none() => Part::new(name),
+                    _ => Part::model(name).input(op),
+                };
                 results.push(match task.run_part(described, || part(task, op, calls)).await {
                     Err(caught) if op["catch"] == true => {
                         caught.data.unwrap_or_else(|| json!(caught.failure.code))

@@ -11,10 +11,11 @@ import selectors
 import unittest
 from collections import Counter
 
-from orchestra import Task, TaskFailed, Worker
+from orchestra import Task, TaskFailed
 from orchestra.connection import message
 from orchestra.journal import Journal
 from orchestra.parts import Parts
+from orchestra.worker import call_handler
 
 logging.getLogger("orchestra").addHandler(logging.NullHandler())
 
@@ -67,9 +68,7 @@ class Store:
         self.runs += 1
         parts = Parts("t", Journal(self.saved), self.save, "the task", self.timeout)
         task = Task(f"t{self.runs}", "s", "step", "q", self.runs, None, "key", "", None, print, parts)
-        worker = Worker("http://127.0.0.1:1")
-        worker.task("q")(handler)
-        outcome = await parts.handle(lambda: worker._call(task))
+        outcome = await parts.handle(lambda: call_handler(handler, task))
         for wait in outcome.get("waits", {"waits": []})["waits"]:
             end = {"output_json": json.dumps(wait["signal"])} if "signal" in wait else {"elapsed": True}
             self.append(message("SavedResult")(name=wait["name"], **end))

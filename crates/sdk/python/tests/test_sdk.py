@@ -15,7 +15,7 @@ import urllib.error
 import urllib.request
 from pathlib import Path
 
-from orchestra import Client, Decision, Error, Session, Task, TaskFailed, Usage, Worker
+from orchestra import Client, Decision, Error, Part, Session, Task, TaskFailed, Usage, Worker
 
 # Far longer than anything here takes.
 LIMIT = 60
@@ -240,7 +240,7 @@ class Tests(unittest.IsolatedAsyncioTestCase):
                     continue
                 try:
                     if "run" in op:
-                        results.append(await task.run(op["run"], part, task, op))
+                        results.append(await task.run(Part(op["run"], kind=op.get("kind", "")), part, task, op))
                     elif "branches" in op:
                         results.append(await branches(task, op["branches"]))
                     elif "renew" in op:

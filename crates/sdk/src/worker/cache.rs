@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, future::pending, sync::Arc};
 use hashbrown::HashMap;
 use parking_lot::Mutex;
 use prost::Message as _;
-use proto::api::{Fetch, Journal, Outcome, Save, SavedResult, Task, TaskFailure, outcome};
+use proto::api::{Fetch, Journal, Outcome, Part, Save, SavedResult, Task, TaskFailure, outcome};
 use tokio::sync::{mpsc, oneshot};
 
 use super::HandlerMessage;
@@ -78,8 +78,13 @@ impl Cache {
         } else if entry.task != save.task || entry.results.len() != save.after as usize {
             return;
         }
-        // No worker needs the descriptions again.
-        entry.extend(save.results.into_iter().map(|saved| SavedResult { part: None, ..saved }).collect());
+        // Of a description, a replay needs only the kind.
+        let kind = |part: Part| {
+            let kind = if part.kind.is_empty() && part.usage.is_some() { "model".into() } else { part.kind };
+            Part { kind, ..Part::default() }
+        };
+        let brief = |saved: SavedResult| SavedResult { part: saved.part.map(kind), ..saved };
+        entry.extend(save.results.into_iter().map(brief).collect());
         entry.mark = journal.mark;
         self.put(journal.key, entry);
     }

@@ -4,7 +4,7 @@
 
 use std::collections::VecDeque;
 
-use hashbrown::HashMap;
+use hashbrown::{HashMap, HashSet};
 use proto::api::{SavedResult, saved_result::Result as Saved};
 
 use super::{Failure, waits::is_objection};
@@ -23,6 +23,10 @@ pub(super) struct Journal {
     results: Vec<Option<Saved>>,
     /// The data of failures as JSON, by position.
     pub(super) failure_data: HashMap<usize, String>,
+    /// Positions of the results of models and tools.
+    pub(super) paid: HashSet<usize>,
+    /// Positions of the signals.
+    pub(super) signals: HashSet<usize>,
     /// Position of the first result that does not have a name of release 0.3.
     divider: usize,
     positions: HashMap<String, usize>,
@@ -45,7 +49,12 @@ impl Journal {
     pub(super) fn new(saved: Vec<SavedResult>) -> Self {
         let divider = saved.iter().position(|result| result.name == FORMAT).unwrap_or(saved.len());
         let mut journal = Self { divider, has_format: divider < saved.len(), ..Self::default() };
-        for (position, SavedResult { name, result, failure_json, .. }) in saved.into_iter().enumerate() {
+        for (position, SavedResult { name, result, failure_json, part }) in saved.into_iter().enumerate() {
+            match part.as_ref().map(|part| part.kind.as_str()) {
+                Some("model" | "tool") => journal.paid.extend([position]),
+                Some("signal") => journal.signals.extend([position]),
+                _ => {}
+            }
             journal.results.push(result);
             if !failure_json.is_empty() {
                 journal.failure_data.insert(position, failure_json);
@@ -124,7 +133,16 @@ impl Journal {
     /// The name of the result at this position, if that is a rejection or an edit which no call has claimed.
     pub(super) fn objection(&self, position: usize) -> Option<&str> {
         self.results[position].as_ref().filter(|saved| is_objection(saved))?;
+        self.name_at(position)
+    }
+
+    pub(super) fn name_at(&self, position: usize) -> Option<&str> {
         self.positions.iter().find(|(_, found)| **found == position).map(|(name, _)| name.as_str())
+    }
+
+    /// Whether the handler has saved a result for the first call of a name.
+    pub(super) fn has(&self, name: &str) -> bool {
+        self.positions.contains_key(&fit(&name.replace('#', "##"), NAME_BYTES_MAX))
     }
 
     /// Notes that a part has received the result at this position.
@@ -162,6 +180,16 @@ pub(super) fn ignored(part: &str, question: &str) -> Failure {
     );
     // A worker with the earlier code may get the next attempt.
     Failure { permanent: false, ..Failure::permanent("decision_ignored", message) }
+}
+
+pub(super) fn changed(part: &str, result: &str) -> Failure {
+    let message = format!(
+        "the part {part:?} would run before the handler has asked for the saved result {result:?}, so it may \
+         repeat a call. Undo the change to the code, such as a renamed part, and retry the session. To deploy such \
+         a change, give the old and the new workers a version"
+    );
+    // A worker with the earlier code may get the next attempt.
+    Failure { permanent: false, ..Failure::permanent("code_changed", message) }
 }
 
 fn numbered(name: &str, number: u32) -> String {

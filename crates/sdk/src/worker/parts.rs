@@ -121,7 +121,8 @@ impl Task {
         T: Serialize + DeserializeOwned,
         F: Future<Output = Result<T, DetailedFailure>>,
     {
-        let (Part { name, kind, input }, call) = (part, self.parts.call(part.name, Kind::Part));
+        let Part { name, kind, input } = part;
+        let call = self.parts.call(name, if kind.is_empty() { Kind::Part } else { Kind::Paid });
         async move {
             if let Some(saved) = self.parts.admit(call).await {
                 return self.read(call, name, saved);

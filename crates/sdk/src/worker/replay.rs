@@ -27,7 +27,7 @@ use tokio::time::Instant;
 
 use super::{
     Failure,
-    journal::{Journal, ambiguous, ignored},
+    journal::{Journal, ambiguous, changed, ignored},
 };
 
 /// How long a result that nobody asks for holds back the later ones, while a branch may be on its way to it.
@@ -66,6 +66,13 @@ pub(super) struct Scope {
     expected: VecDeque<usize>,
     /// Positions of the rejections and edits that have been passed over.
     objections: Vec<usize>,
+    /// Positions of the signals and of the results of models and tools that have been passed over.
+    passed: Vec<usize>,
+    /// The last position that has been delivered to a wait, or to the call of a model or a tool. A plain part that
+    /// new code has added is saved last, but is delivered before the results that follow it.
+    reached: Option<usize>,
+    /// The call of the part.
+    owner: Option<usize>,
     /// The calls that wait for a saved result, by its position.
     claims: BinaryHeap<Reverse<(usize, usize)>>,
     /// Calls without a saved result that have not begun.
@@ -106,6 +113,9 @@ pub(super) struct Call {
     /// What is saved beside the result of a part: its description, and the data of its failure.
     pub(super) details: Option<Box<(Option<Part>, String)>>,
     is_part: bool,
+    is_paid: bool,
+    /// What its scope had reached when it was made.
+    after: Option<usize>,
     /// The poll of the handler that made this call, and what woke that poll. `None` in a task that the handler has
     /// spawned.
     turn: Option<(u64, Cause)>,
@@ -124,6 +134,8 @@ pub(super) struct Call {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
     Part,
+    /// A part that calls a model or a tool.
+    Paid,
     /// A wait for a signal, a child or a person.
     Event,
     Sleep,
@@ -174,11 +186,11 @@ impl Replay {
 
     /// Makes the scope of a part, or of the handler.
     pub(super) fn enter(&mut self, part: Option<usize>) -> usize {
-        let part = part.map(|call| &self.calls[call]);
+        let (owner, part) = (part, part.map(|call| &self.calls[call]));
         let (prefix, expected) = self.journal.scope(part.map(|call| call.stored.as_str()));
         let part = part.map(|call| call.name.clone());
         self.running += usize::from(part.is_some());
-        self.scopes.push(Scope { prefix, part, expected, ..Scope::default() });
+        self.scopes.push(Scope { prefix, part, expected, owner, ..Scope::default() });
         self.scopes.len() - 1
     }
 
@@ -195,7 +207,8 @@ impl Replay {
 
     /// Names a call. `scope` is `None` in a task that the handler has spawned.
     pub(super) fn call(&mut self, scope: Option<usize>, name: &str, kind: Kind) -> usize {
-        let (index, is_part, turn) = (self.calls.len(), kind == Kind::Part, scope.map(|_| self.turn));
+        let (index, is_paid, turn) = (self.calls.len(), kind == Kind::Paid, scope.map(|_| self.turn));
+        let is_part = is_paid || kind == Kind::Part;
         let scope = scope.unwrap_or(HANDLER);
         let named = self.journal.name(&self.scopes[scope].prefix, name, is_part);
         let (stored, position) = named.unwrap_or_else(|refusal| {
@@ -205,7 +218,8 @@ impl Replay {
         let name = name.to_owned();
         let previous =
             if kind == Kind::Sleep { None } else { self.scopes[scope].latest.insert(name.clone(), index) };
-        self.calls.push(Call { name, stored, scope, position, is_part, turn, previous, ..Call::default() });
+        let call = Call { name, stored, scope, position, is_part, turn, previous, ..Call::default() };
+        self.calls.push(Call { is_paid, after: self.scopes[scope].reached, ..call });
         index
     }
 
@@ -347,11 +361,14 @@ impl Replay {
                     self.active.remove(&index);
                     return None;
                 }
-                (None, None) => return Some(self.begin(index)),
+                (None, None) => return self.begin(index, now),
                 (Some(Reverse((position, call))), expected)
                     if expected.is_none_or(|next| position < next) =>
                 {
                     scope.claims.pop();
+                    if self.calls[call].is_paid || !self.calls[call].is_part {
+                        scope.reached = scope.reached.max(Some(position));
+                    }
                     if self.calls[call].is_part {
                         self.journal.note_delivery(position);
                     }
@@ -367,27 +384,71 @@ impl Replay {
                     let passed = self.scopes[index].expected.pop_front();
                     let objection = passed.filter(|position| self.journal.objection(*position).is_some());
                     self.scopes[index].objections.extend(objection);
+                    let Journal { paid, signals, .. } = &self.journal;
+                    let counts = |position: &usize| paid.contains(position) || signals.contains(position);
+                    self.scopes[index].passed.extend(passed.filter(counts));
                 }
             }
         }
     }
 
-    fn begin(&mut self, scope: usize) -> Step {
+    fn begin(&mut self, scope: usize, now: Instant) -> Option<Step> {
         let Scope { objections, held, .. } = &self.scopes[scope];
         if let Some(question) = objections.iter().find_map(|position| self.journal.objection(*position))
             && let Some(part) = held.iter().map(|call| &self.calls[*call]).find(|call| call.is_part)
         {
-            return Step::End(ignored(&part.name, question).into_outcome());
+            return Some(Step::End(ignored(&part.name, question).into_outcome()));
+        }
+        let free: Vec<usize> = held.iter().copied().filter(|call| self.repeated(*call).is_none()).collect();
+        if free.is_empty() {
+            let call = *held.first()?;
+            return self.refuse_repetition(call, now);
         }
         // The next worker must not take another way than this one.
         let failures = mem::take(&mut self.scopes[scope].failures);
         if !failures.is_empty() {
-            return Step::Save(self.journal.take_format().into_iter().chain(failures).collect());
+            return Some(Step::Save(self.journal.take_format().into_iter().chain(failures).collect()));
         }
-        for call in mem::take(&mut self.scopes[scope].held) {
+        for call in free {
+            self.scopes[scope].held.remove(&call);
             self.resume(call);
         }
-        Step::Turn
+        Some(Step::Turn)
+    }
+
+    /// A call, and those of the parts around it.
+    fn around(&self, call: usize) -> impl Iterator<Item = &Call> {
+        let outer = |call: &&Call| Some(&self.calls[self.scopes[call.scope].owner?]);
+        std::iter::successors(Some(&self.calls[call]), outer)
+    }
+
+    /// The scope and the position of a result that the call of a model or a tool may repeat: no call has asked for
+    /// it, and it was saved after the handler had come this far.
+    fn repeated(&self, index: usize) -> Option<(usize, usize)> {
+        let (call, journal) = (Some(&self.calls[index]).filter(|call| call.is_paid)?, &self.journal);
+        // One more call of a name in each turn of a chat would shift the results of that name into earlier turns.
+        let may_repeat = |position: &usize| {
+            !journal.is_claimed(*position) && (journal.paid.contains(position) || journal.has(&call.name))
+        };
+        self.around(index).find_map(|outer| {
+            let passed = &self.scopes[outer.scope].passed;
+            let later = &passed[passed.partition_point(|position| Some(*position) <= outer.after)..];
+            Some((outer.scope, later.iter().copied().find(may_repeat)?))
+        })
+    }
+
+    /// Ends the task, unless another branch may be on its way to the result that a call would repeat.
+    fn refuse_repetition(&mut self, call: usize, now: Instant) -> Option<Step> {
+        let (scope, position) = self.repeated(call)?;
+        if self.running >= self.around(call).count() || !self.finished.is_empty() || !self.recorded.is_empty()
+        {
+            self.stalled_since = None;
+            return None;
+        }
+        let is_overdue = now >= *self.stalled_since.get_or_insert(now) + self.patience;
+        let result = self.journal.name_at(position).unwrap_or_default();
+        (is_overdue || self.is_idle(scope))
+            .then(|| Step::End(changed(&self.calls[call].name, result).into_outcome()))
     }
 
     /// The next outputs to save, each after the failures that its scope has gone on from.

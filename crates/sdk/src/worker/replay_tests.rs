@@ -52,6 +52,7 @@ impl Store {
             pause(1).await;
             for result in save.results {
                 self.append(result.name, result.result);
+                self.saved.last_mut().unwrap().part = result.part;
             }
             pause(1).await;
             reply.send(self.refusal.clone()).unwrap();
@@ -371,4 +372,29 @@ async fn interrupted_runs_end_like_an_uninterrupted_one() {
             assert_eq!(store.finish(handler).await.as_ref(), Ok(&expected), "{program:?}");
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_call_of_a_model_waits_for_other_branches_but_does_not_take_the_place_of_a_saved_one() {
+    let call = async |task: &Task, name: &str| {
+        task.run_part(Part::model(name), || async { Ok(1) }).await.map_err(Failure::from)
+    };
+    let mut store = Store::default();
+    store.finish(async |task: Task| Ok(json!(call(&task, "desk").await?))).await.unwrap();
+    for _ in 0..2 {
+        let renamed = async |task: Task| {
+            task.run("added", || after(0, 0)).await?;
+            Ok(json!(call(&task, "help").await?))
+        };
+        assert_eq!(store.finish(renamed).await.unwrap_err().code, "code_changed");
+    }
+    assert_eq!(store.names(), ["desk", "added"]);
+    let beside = async |task: Task| {
+        let slow = async {
+            task.run("slow", || after(20_000, 0)).await?;
+            call(&task, "desk").await
+        };
+        Ok(json!(tokio::try_join!(slow, call(&task, "other"))?))
+    };
+    assert_eq!(store.finish(beside).await.unwrap(), json!([1, 1]));
 }

@@ -1,6 +1,6 @@
 /** The saved results of recent tasks. A task that comes back to this worker brings only those that are new. */
 
-import type { Fetch, Fetched, Journal, Save, SavedResult, Task } from "./generated/messages.js";
+import type { Fetch, Fetched, Journal, Part, Save, SavedResult, Task } from "./generated/messages.js";
 
 /** Maximum memory for the results of all tasks. Those that were used longest ago give way. */
 const BYTES_MAX = 256 << 20;
@@ -56,7 +56,8 @@ export class Cache {
     const kept = this.#take(journal.key);
     const entry = save.after === 0 ? empty(save.task) : kept;
     if (!entry || entry.task !== save.task || entry.results.length !== save.after) return;
-    const results = save.results.map((result) => ({ ...result, part: null }));
+    // Of a description, a replay needs only the kind.
+    const results = save.results.map(({ part, ...rest }) => ({ ...rest, part: part && ({ kind: part.kind } as Part) }));
     extend(entry, results, journal.mark);
     this.#put(journal.key, entry);
   }

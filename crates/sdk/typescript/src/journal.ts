@@ -27,6 +27,18 @@ interface Backlog {
   claims: number;
   /** The rejections and edits that have been passed over. */
   readonly objections: Entry[];
+  /** All that have been passed over. */
+  readonly passed: Entry[];
+  /** The last index that has been delivered: to any call, and to a wait or the call of a model or a tool. */
+  reached: number;
+  reachedPaid: number;
+}
+
+/** How far a scope had come when it made a call. */
+export interface Place {
+  readonly passed: Entry[];
+  readonly after: number;
+  readonly afterPaid: number;
 }
 
 export class Journal {
@@ -58,7 +70,7 @@ export class Journal {
         return [];
       }
       const [index, prefix] = [after + offset, isLegacy ? "" : scopePrefix(name)];
-      const backlog = this.#backlogs.get(prefix) ?? { entries: [], next: 0, claims: 0, objections: [] };
+      const backlog = this.#backlogs.get(prefix) ?? emptyBacklog();
       this.#backlogs.set(prefix, backlog);
       const entry = { index, result, backlog, rank: backlog.entries.length };
       backlog.entries.push(entry);
@@ -151,7 +163,25 @@ export class Journal {
     if (claim?.kind === "run" && entry.index < this.#legacyLength) {
       this.#latestLegacyRun = Math.max(this.#latestLegacyRun, entry.index);
     }
+    backlog.reached = Math.max(backlog.reached, entry.index);
+    // A plain part that new code has added is saved last, but is delivered before the results that follow it.
+    if (claim?.kind !== "run" || isPaid(entry.result.part?.kind)) {
+      backlog.reachedPaid = Math.max(backlog.reachedPaid, entry.index);
+    }
     return claim?.deliver;
+  }
+
+  /** Where a call is made. Nothing if its scope has no saved results. */
+  place(prefix: string): Place | undefined {
+    const backlog = this.#backlogs.get(prefix);
+    return backlog && { passed: backlog.passed, after: backlog.reached, afterPaid: backlog.reachedPaid };
+  }
+
+  /** Whether the handler has saved a result under this name, apart from the numbers of the call and of its group. */
+  hasNamesake(stored: string): boolean {
+    const stem = (name: string) => name.replace(/#+\d+/g, "");
+    const wanted = stem(stored);
+    return this.#backlogs.get("")?.entries.some(({ result }) => stem(result.name) === wanted) ?? false;
   }
 
   /** Whether the saved results of a scope are all delivered or passed over. */
@@ -177,8 +207,18 @@ export class Journal {
   }
 }
 
+function emptyBacklog(): Backlog {
+  return { entries: [], next: 0, claims: 0, objections: [], passed: [], reached: -1, reachedPaid: -1 };
+}
+
+/** Whether a part of this kind calls a model or a tool. */
+export function isPaid(kind: string | undefined): boolean {
+  return kind === "model" || kind === "tool";
+}
+
 function passOver(backlog: Backlog): void {
   const entry = backlog.entries[backlog.next++] as Entry;
+  backlog.passed.push(entry);
   const text = entry.result.output_json;
   const decided = text?.startsWith('{"value":') ? JSON.parse(text) : {};
   if (["reject", "edit"].includes(decided.decision) && "by" in decided) backlog.objections.push(entry);

@@ -10,7 +10,7 @@ import type { Draft } from "./connection.js";
 import { type Duration, milliseconds, timeLimit } from "./duration.js";
 import { encode, failure, TaskFailed, withoutStack } from "./failure.js";
 import type { ModelUsage, Outcome, PartItem, SavedResult, TaskFailure } from "./generated/messages.js";
-import { ambiguous, type Entry, increment, Journal, type Kind } from "./journal.js";
+import { ambiguous, type Entry, increment, isPaid, Journal, type Kind, type Place } from "./journal.js";
 import { parse } from "./json.js";
 import { checkName, innerPrefix } from "./names.js";
 import { Order, type Position, type Scope, scopes } from "./order.js";
@@ -21,6 +21,7 @@ import { failureData, isAnyOf, raised } from "./raises.js";
 import { Report } from "./report.js";
 import { batches, replay } from "./results.js";
 import { retrying } from "./retry.js";
+import { changed, repeated, skipped } from "./skipped.js";
 import { isLong, parseInSlices } from "./slices.js";
 import type { PartOptions, Usage } from "./task.js";
 import { type Awaiting, type Wait, Waits } from "./waits.js";
@@ -29,6 +30,8 @@ import { type Awaiting, type Wait, Waits } from "./waits.js";
 const SETTLE_MS = 10;
 /** How long a saved result that no call has asked for holds back what follows it. */
 const PATIENCE_MS = 5_000;
+/** How long it holds back the call of a model or a tool, while a part runs after which its branch may ask for it. */
+const PATIENCE_WITH_PARTS_MS = 60_000;
 /** After so many refused calls, a handler that catches every error and tries again gets no more answers. */
 const REFUSALS_MAX = 100;
 
@@ -52,6 +55,8 @@ export interface Host {
   noteCall?(call: Made): void;
   /** Whether a part of the handler itself may begin. If not, it is held: the run takes it for a wait. */
   mayBegin?(stored: string): boolean;
+  /** For a run in which no part begins, and which is to find all that would. */
+  readonly allowsRepeats?: boolean;
 }
 
 /** A part or a wait, as it was asked for. */
@@ -71,6 +76,7 @@ interface Call extends Wait {
    * Whether it may have ended unsaved in an earlier run. Saved results may then follow from it, and not hold it back.
    */
   readonly isUnsaved?: boolean;
+  readonly place?: Place;
 }
 
 /** A part whose function has begun. */
@@ -103,6 +109,9 @@ export class Parts {
   readonly #spoiled = new WeakSet<Scope>();
   /** The scopes of parts that have failed. */
   readonly #failed = new WeakSet<Scope>();
+  /** Scopes with a part that may have ended unsaved before. The results that are passed over there follow from it. */
+  readonly #rerun = new WeakSet<Scope>();
+  #deliveredAt = performance.now();
   /** The saved results that are too long to be parsed within a turn. */
   #long: SavedResult[] = [];
   /** The values of long results, until they are delivered. */
@@ -272,6 +281,13 @@ export class Parts {
     return ask(describe, (described) => this.wait("ask", described), this.#promised, after);
   }
 
+  /** For each held part that would begin in the midst of the saved results: the names of those that follow. */
+  skipped(): Map<string, string[]> {
+    const held = ([...this.#waits.pending] as Call[]).filter(({ begin, scope }) => begin && !this.#rerun.has(scope));
+    const found = held.map(({ stored, place }) => [stored, skipped(place).map(({ name }) => name)] as const);
+    return new Map(found.filter(([, names]) => names.length > 0));
+  }
+
   /** Whether an earlier run has saved a result for the first call of a name in this scope. */
   has(name: string): boolean {
     return this.#journal.has(this.#scope().prefix, name);
@@ -357,7 +373,8 @@ export class Parts {
       return { promise };
     }
     if (!action) return {};
-    const call = { scope, stored, kind, answer, options, ...action };
+    if (action.isUnsaved) this.#rerun.add(scope);
+    const call = { scope, stored, kind, answer, options, place: this.#journal.place(scope.prefix), ...action };
     this.#requested.push(call);
     return { promise, call };
   }
@@ -498,7 +515,7 @@ export class Parts {
       return true;
     }
     const isDue = (call: Call) => call.isUnsaved || this.#journal.isReplayed(call.scope.prefix, isPatient);
-    const due = this.#requested.filter(isDue);
+    const due = this.#requested.filter((call) => isDue(call) && !this.#mayRepeat(call));
     if (due.length > 0) {
       // A part that ends unsaved has to run again before the handler comes to the question that follows it.
       const isSettled = ![...due, ...this.#running].some(({ isUnsaved }) => isUnsaved);
@@ -527,7 +544,22 @@ export class Parts {
     return true;
   }
 
+  /** Whether a call has to wait for another branch to ask for a result. Throws once that has taken too long. */
+  #mayRepeat(call: Call): boolean {
+    if (!isPaid(call.options?.kind) || this.#host.allowsRepeats) return false;
+    const calls = [call, ...this.#around(call.scope).map((part) => part.call)];
+    const places = calls.filter(({ scope }) => !this.#rerun.has(scope)).map(({ place }) => place);
+    const result = repeated(places, () => this.#journal.hasNamesake(call.stored));
+    if (!result) return false;
+    const hasOthers = this.#finished.length > 0 || [...this.#running].some((other) => !calls.includes(other));
+    const longest = Math.min(PATIENCE_WITH_PARTS_MS, (this.#host.timeout ?? Number.POSITIVE_INFINITY) / 2);
+    const patience = hasOthers || this.#requested.some(isPlain) ? longest : this.#fullPatience;
+    if (this.#ending || performance.now() - this.#deliveredAt >= patience) throw changed(call.stored, result);
+    return true;
+  }
+
   #deliver(deliver: () => void): Promise<void> {
+    this.#deliveredAt = performance.now();
     if (this.#patience > 0) this.#patience = this.#fullPatience;
     return this.#turn(deliver);
   }
@@ -574,7 +606,7 @@ export class Parts {
     }
     if (this.#journal.hasClaims || this.#requested.length > 0) {
       const began = performance.now();
-      const isWoken = await this.#alarm.wait(this.#patience);
+      const isWoken = await this.#alarm.wait(this.#patience > 0 ? this.#patience : SETTLE_MS);
       this.#patience = isWoken ? this.#patience - (performance.now() - began) : 0;
     } else if (this.#waits.pending.size === 0) {
       await this.#alarm.wait(Number.POSITIVE_INFINITY);
@@ -613,6 +645,10 @@ export class Parts {
       this.#count += batch.length;
     }
   }
+}
+
+function isPlain({ begin, options }: Call): boolean {
+  return Boolean(begin) && !isPaid(options?.kind);
 }
 
 function names(calls: Call[]): string {

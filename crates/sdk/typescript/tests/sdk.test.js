@@ -230,7 +230,7 @@ test("conformance suite", async (t) => {
     const results = [];
     for (const op of program.filter((op) => (op.attempt ?? task.attempt) === task.attempt)) {
       const caught = (error) => (op.catch ? error[op.data ? "data" : "code"] : Promise.reject(error));
-      if (op.run) results.push(await task.run(op.run, () => part(task, op)).catch(caught));
+      if (op.run) results.push(await task.run(op.run, () => part(task, op), { kind: op.kind }).catch(caught));
       else if (op.branches) results.push(await branches(task, op.branches));
       else if (op.any) results.push(await any(task, op.any));
       else if (op.signal || op.call || op.ask) results.push(shown(op, await wait(task, op).catch(caught)));

@@ -92,6 +92,10 @@ class Branches:
         """Whether any task is alive that does more than await a call."""
         return bool(self._callers)
 
+    def may_have_canceled(self, branch: str) -> bool:
+        """Whether a branch was canceled, or may be missing because its parent was."""
+        return branch in self.canceled or (branch not in self.known and bool(self.canceled))
+
     def are_idle(self) -> bool:
         """Whether all tasks wait for calls or for each other, so that no further call is on its way."""
         return not any(self._is_busy(task) for task in [self.task, *(self.alive.keys() - self.waiting)])

@@ -77,6 +77,13 @@ class Call:
     answer: asyncio.Future[Any] | None = None
     output: Any = None
     """Its decoded output, from the delivery until the handler has it."""
+    kind: str = ""
+    """Set for a part that calls a model or a tool."""
+    may_have_run: bool = False
+    """Whether it may have ended unsaved in an earlier run."""
+    after: int = -1
+    after_paid: int = -1
+    """What its scope had reached when it was made."""
 
     @property
     def is_awaited(self) -> bool:
@@ -103,6 +110,15 @@ class Scope:
     """What the function has reported about calls of models."""
     objections: list[Record] = field(default_factory=list)
     """Rejections and edits that have been passed over."""
+    owner: Call | None = None
+    """The call of the part."""
+    passed: list[Record] = field(default_factory=list)
+    """Results that have been passed over, in order."""
+    reached: int = -1
+    reached_paid: int = -1
+    """The last position that has been delivered: to any call, and to a wait or the call of a model or a tool."""
+    has_rerun: bool = False
+    """Whether a part has begun that may have ended unsaved before. The results that were passed over follow from it."""
 
     def next_expected(self) -> Record | None:
         while self.expected and self.expected[0].is_claimed:
@@ -168,8 +184,12 @@ class Journal:
     def scope(self, part: Call | None, branches: Branches) -> Scope:
         if part is None:
             return Scope("", None, branches, self._scopes[""])
-        prefix = _fit(part.stored, _SCOPE_BYTES_MAX) + "#/"
-        return Scope(prefix, part.name, branches, self._scopes.pop(prefix, deque()))
+        prefix = _inner_prefix(part)
+        return Scope(prefix, part.name, branches, self._scopes.pop(prefix, deque()), owner=part)
+
+    def has_inside(self, part: Call) -> bool:
+        """Whether an earlier run has saved results inside a part that has not begun in this one."""
+        return _inner_prefix(part) in self._scopes
 
     def has(self, name: str) -> bool:
         """Whether the first call of a name has a saved result, if the handler makes it `by_name`."""
@@ -262,7 +282,7 @@ class Journal:
         branches = call.scope.branches
         is_unknown = record.branch not in branches.known
         # A branch that was canceled earlier than last time leaves results behind, also those of its children.
-        if record.branch != call.branch and (record.branch in branches.canceled or (is_unknown and branches.canceled)):
+        if record.branch != call.branch and branches.may_have_canceled(record.branch):
             return False
         if record.data == call.data:
             return True
@@ -322,6 +342,10 @@ def ignored(part: str, question: str) -> TaskFailed:
 
 def _numbered(name: str, number: int) -> str:
     return name if number == 1 else f"{name}#{number}"
+
+
+def _inner_prefix(part: Call) -> str:
+    return _fit(part.stored, _SCOPE_BYTES_MAX) + "#/"
 
 
 def _room(prefix: str) -> int:

@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial
 from typing import Any, NoReturn
 
-from . import branches, holding, kept, wire
+from . import branches, holding, kept, skipped, wire
 from .failure import TaskFailed, build, describe, encode, failure, restore
 from .journal import Call, Journal, Record, Scope
 from .options import Part, Usage, usage_fields, with_retries
@@ -70,6 +70,10 @@ class Parts:
     def allow_parking(self) -> None:
         """Lets waits set `parked` instead of ending the handler. `resume` or `unpark` has to follow."""
         self._pump.may_park = True
+
+    def allow_repeats(self) -> None:
+        """For a run in which no part begins, and which is to find all that would."""
+        self._pump.refuses_repeats = False
 
     @property
     def parked(self) -> asyncio.Future[Result]:
@@ -191,6 +195,9 @@ class Parts:
             except TaskFailed as ambiguous:
                 self._pump.refuse(ambiguous)
                 call.refusal = ambiguous
+            call.after, call.after_paid = scope.reached, scope.reached_paid
+            if part is not None and (part.kind or part.unsaved):
+                skipped.classify(call, part, self._pump.journal)
         return call
 
     async def _admit(self, call: Call) -> Record | None:

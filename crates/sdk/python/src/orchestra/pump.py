@@ -17,7 +17,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-from . import branches, holding, wire
+from . import branches, holding, skipped, wire
 from .failure import TaskFailed, describe, failure
 from .journal import FORMAT, Call, Journal, Record, Scope, ignored
 from .values import from_json
@@ -76,6 +76,7 @@ class Pump:
         self.decided: asyncio.Future[Result] = self._loop.create_future()
         """The outcome, once it no longer depends on the handler."""
         self.may_park = False
+        self.refuses_repeats = True
         self.parked: asyncio.Future[Result] = self._loop.create_future()
         """The outcome, while the handler is left at its waits and has no task."""
         self._recorded: deque[tuple[Call, Result]] = deque()
@@ -209,6 +210,8 @@ class Pump:
     def may_begin_at_once(self, call: Call) -> bool:
         """Whether a call without a saved result has nothing to wait for, and could not adopt one."""
         root = self.root
+        if root.passed and (call.kind or call.may_have_run):
+            return False
         is_alone = call.scope is root and not (root.branches.alive or self.awaited) and self._is_quiet()
         return is_alone and not (root.failures or root.objections or self.journal.unowned_count or root.next_expected())
 
@@ -281,7 +284,9 @@ class Pump:
                 scope.expected.popleft()
                 if adopter := self.journal.adopt(scope, expected):
                     self.claim(adopter)
-                elif expected.objection():
+                    continue
+                scope.passed.append(expected)
+                if expected.objection():
                     scope.objections.append(expected)
             else:
                 break
@@ -297,6 +302,7 @@ class Pump:
                 call.answer.cancel()
         heapq.heappop(scope.claims)
         self.journal.note_delivery(call)
+        skipped.note_delivery(call)
         return call
 
     def _stalled(self) -> float:
@@ -319,12 +325,28 @@ class Pump:
             return False
         calls = list(scope.held)
         self._check_objections(scope, calls)
+        scope.has_rerun |= any(call.may_have_run for call in calls)
+        if self.refuses_repeats:
+            first, calls = calls[0], [call for call in calls if not skipped.repeated(call, self.journal)]
+            if not calls:
+                self._refuse_repetition(first)
+                return False
         # The next worker must not take another way than this one.
         await self._save(self._take_failures(scope))
         for call in calls:
             scope.held.pop(call, None)
             _resume(call)
         return True
+
+    def _refuse_repetition(self, call: Call) -> None:
+        """Raises, unless another branch may be on its way to the result that a call would repeat."""
+        if self.finished or self._recorded or (found := skipped.repeated(call, self.journal)) is None:
+            return
+        outer, record = found
+        branches = outer.scope.branches
+        patience = _PATIENCE_WITH_OWNER if outer is call and branches.is_busy(record.branch) else _PATIENCE
+        if self.is_over or branches.are_idle() or self._stalled() >= min(patience, self._patience_max):
+            raise skipped.changed(call, record)
 
     def _check_objections(self, scope: Scope, calls: list[Call]) -> None:
         """Any new part may be the very thing that a person has objected to."""

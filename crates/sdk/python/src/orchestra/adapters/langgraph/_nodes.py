@@ -21,7 +21,7 @@ from langgraph.pregel._messages import ensure_message_ids
 from langgraph.types import Interrupt, PregelExecutableTask, _interrupt_id
 
 from ...failure import TaskFailed
-from ...options import Part
+from ...skipped import NodePart
 from ...task import Task, current_task
 from .. import _calls, _changes, _objects
 from . import _models
@@ -129,7 +129,7 @@ async def _record(task: Task, node: PregelExecutableTask, execute: _calls.Work) 
         ensure_message_ids(channels_and_writes(node.config)[0], writes)
         return {"writes": _dump(task, node, [list(write) for write in writes])}
 
-    part = Part(_name(node), unsaved=(GraphBubbleUp,), by_name=True)
+    part = NodePart(_name(node), unsaved=(GraphBubbleUp,), by_name=True)
     saved = await _changes.record(task, part, work, roots(node.input, options[keys.CONFIG_KEY_RUNTIME].context))
     node.writes.clear()
     if "interrupt" in saved:
