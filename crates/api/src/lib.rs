@@ -29,6 +29,7 @@ pub mod events;
 pub mod headers;
 pub mod health;
 pub mod history;
+pub mod journal;
 pub mod keys;
 pub mod mcp;
 pub mod memory;
@@ -56,6 +57,7 @@ pub mod tokens;
 #[cfg(feature = "transport")]
 mod transport;
 pub mod upkeep;
+pub mod versions;
 pub mod workflows;
 
 pub use endpoint::{BODY_BYTES_MAX, Done, Endpoint, REGION_HEADER};

@@ -1,6 +1,6 @@
 //! Workers outside the cluster, and the queues that they serve.
 
-use std::ops::RangeInclusive;
+use std::{collections::BTreeMap, ops::RangeInclusive};
 
 use ids::SessionId;
 use machine::{QueueLimit, limits::NAME_BYTES_MAX};
@@ -37,7 +37,8 @@ pub const SET: Endpoint<(), SetQueueRequest, Done> = Endpoint::new(Operation::Se
         .optional_body();
 });
 
-pub(crate) const ENDPOINTS: &[&dyn Describe] = &[&LIST_WORKERS, &LIST, &SET];
+pub(crate) const ENDPOINTS: &[&dyn Describe] =
+    &[&LIST_WORKERS, &LIST, &SET, &crate::versions::LIST, &crate::versions::MOVE, &crate::journal::READ];
 
 /// The connected workers of a tenant.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
@@ -65,6 +66,9 @@ pub struct Worker {
     pub capacity: u32,
     /// Number of tasks that it is running.
     pub busy: u32,
+    /// The version of its code, if it has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub version: Option<String>,
     /// The node that it is connected to.
     pub node: u64,
     /// In a list of a router: the name of the region that it serves.
@@ -125,9 +129,12 @@ pub struct Queue {
     /// No more than `limit` tasks are handed out within any period of this many milliseconds; null for any rate.
     #[schemars(range(min = *PERIOD_MS.start(), max = *PERIOD_MS.end()))]
     pub per_ms: Option<u32>,
-    /// If no worker serves the queue: a page of the sorted ids of the sessions whose tasks wait in it.
+    /// A page of the sorted ids of the sessions whose tasks wait in it, and which no worker serves.
     #[serde(default)]
     pub stranded: Vec<String>,
+    /// For those of them that are pinned: the version that has no worker, by the id of the session.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub missing_versions: BTreeMap<String, String>,
     /// Present if more stranded sessions may follow: the `cursor` of their page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_cursor: Option<String>,
@@ -141,6 +148,7 @@ impl Queue {
         self.stranded.retain(|session| self.next_cursor.as_ref().is_none_or(|last| session <= last));
         self.stranded.sort_unstable();
         self.stranded.dedup();
+        self.missing_versions.retain(|session, _| self.stranded.binary_search(session).is_ok());
     }
 }
 

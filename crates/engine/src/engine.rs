@@ -238,6 +238,7 @@ impl Runner {
     /// Makes up for dropped effects: recalls the work that is no longer `pending`, and starts what was missed.
     fn catch_up(&self, mut pending: Vec<Work>, starts: &mut mpsc::UnboundedReceiver<Start>) {
         let matching = &self.context.services.workers.matching;
+        matching.follow_moves(&self.context.group);
         let needed: HashSet<_> = pending.iter().map(|work| (work.session, work.step)).collect();
         let mut known: Vec<_> = self.tasks.lock().keys().copied().collect();
         known.extend(matching.steps_without_lease(self.context.group.shard()));
@@ -269,6 +270,9 @@ impl Runner {
             match effect {
                 Effect::Dispatch(work) => self.start_work(work, None),
                 Effect::Recall { session, step } => self.recall(session, step),
+                Effect::Moved { session } => {
+                    self.context.services.workers.matching.follow_move(&self.context.group, session);
+                }
                 Effect::Timer { at } => timers.set(at),
                 Effect::Appended { .. } | Effect::Notice { .. } => {}
             }

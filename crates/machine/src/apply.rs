@@ -103,6 +103,7 @@ pub(crate) fn apply_one<T: Tables>(
             schedule::update(tables, now, (tenant, name), update, effects)
         }
         Command::LimitQueue { tenant, queue, limit } => queue::set_limit(tables, (tenant, queue), *limit),
+        Command::Versions(update) => crate::versions::update(tables, update, effects),
         Command::LimitTenant { tenant, budget } => spend::set_budget(tables, tenant, *budget),
         Command::ResumeTenant { tenant } => {
             spend::resume(tables, now, tenant, effects);

@@ -272,6 +272,8 @@ pub enum Command {
         /// What the shard remembers of the change; since feature level 4.
         succession: Option<Box<crate::Succession>>,
     },
+    /// Records a version of workers, or pins a session to one; since feature level 5.
+    Versions(Box<crate::VersionUpdate>),
     /// Sets whether `geo` sessions go on without waiting for another cluster; since feature level 3.
     SetDegraded(bool),
     /// Sets whether an operator has drained a location of the shard's clusters; since feature level 5.

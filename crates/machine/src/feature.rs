@@ -48,6 +48,8 @@ pub enum Feature {
     World,
     /// A shard has replicas on only some nodes, and a cluster gains shards.
     Placement,
+    /// Sessions are pinned to versions of their workers.
+    WorkerVersions,
     /// Tasks take part in conversations, which have a state and a summary, and whose exchanges have their tool calls. A
     /// turn that waits for a person gives up its conversation, and a later one can withdraw the approval.
     Turns,
@@ -69,6 +71,7 @@ impl Feature {
             | Self::Updates
             | Self::FractionalDurations
             | Self::Ledger
+            | Self::WorkerVersions
             | Self::World
             | Self::Turns
             | Self::Placement => 5,

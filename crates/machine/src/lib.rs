@@ -70,6 +70,7 @@ mod tally;
 mod tenant;
 mod token;
 mod updates;
+mod versions;
 mod waits;
 pub mod world;
 
@@ -156,6 +157,7 @@ pub use token::{TOKENS_PER_TENANT_MAX, Token, TokenId, TokenRow, TokenUpdate, re
 pub use updates::{
     UpdateReply, is_reserved_signal, published, read_update_reply, update_name, update_signal,
 };
+pub use versions::{KnownVersion, VersionPin, VersionUpdate, known_versions, pinned_sessions};
 pub use waits::{NewWait, OpenWait, Opening, WaitKind};
 
 /// JSON text, stored but never parsed by the machine, or the manifest of a large one: see [`is_chunked`].

@@ -132,6 +132,11 @@ pub enum Effect {
         /// The step.
         step: StepId,
     },
+    /// A session is pinned to other versions, so its tasks that wait for a worker have to change lines.
+    Moved {
+        /// The session.
+        session: SessionId,
+    },
     /// A timer was set; it may be the next one due.
     Timer {
         /// When it is due.

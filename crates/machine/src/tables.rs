@@ -146,6 +146,10 @@ pub enum Key {
     TallyCursor,
     /// What all regions have in common. Since feature level 5.
     World(crate::world::WorldKey),
+    /// The versions of a tenant's workers. This and the next exist since feature level 5.
+    Versions(String),
+    /// A session that has not ended, by its tenant, a queue and the version that it is pinned to for that.
+    Pinned(Box<[String; 3]>, SessionId),
     /// The ends of the audit log.
     AuditHead,
     /// How far the HTTPS sink of the audit log has got.
@@ -291,6 +295,8 @@ pub enum Row {
     Exchange(Box<crate::ExchangeRow>),
     /// Of [`Key::Token`].
     Token(Box<crate::TokenRow>),
+    /// Of [`Key::Versions`].
+    Versions(Vec<crate::KnownVersion>),
     /// Of [`Key::AuditHead`].
     AuditHead(Box<crate::AuditHead>),
     /// Of [`Key::AuditSent`].

@@ -153,7 +153,7 @@ pub fn tenant_rows(tables: &impl Read, limit: usize) -> Vec<(String, TenantRow)>
 
 /// The keys through which a tenant's data in a shard is found, each with a name for people.
 #[must_use]
-pub fn tenant_ranges(tenant: &str) -> [(&'static str, Range<Key>); 8] {
+pub fn tenant_ranges(tenant: &str) -> [(&'static str, Range<Key>); 9] {
     let range = |first: fn(String) -> Key| first(tenant.into())..first(format!("{tenant}\0"));
     [
         ("schedules", range(|tenant| Key::Schedule(tenant, String::new()))),
@@ -163,6 +163,7 @@ pub fn tenant_ranges(tenant: &str) -> [(&'static str, Range<Key>); 8] {
         ("queues", range(|tenant| Key::QueueLimit(tenant, String::new()))),
         ("workflows", range(|tenant| Key::Workflow(tenant, String::new()))),
         ("tokens", range(token::first_of)),
+        ("versions", range(Key::Versions)),
         ("tallies", range(Key::Tally)),
     ]
 }
@@ -190,6 +191,7 @@ pub(crate) fn update(
                 [tenant.into(), format!("{tenant}\0")].map(|of| Key::Workflow(of, String::new()));
             tables.delete_ranges(core::slice::from_ref(&(from..to)), limits::SWEEP_ROWS_PER_COMMAND);
             token::remove_some(tables, tenant);
+            tables.delete(&Key::Versions(tenant.into()));
             tally::remove_if_empty(tables, tenant);
             return Ok(Outcome::Done);
         }

@@ -170,6 +170,7 @@ pub(super) fn encode(command: &Command) -> storage::Command {
         Command::Token(update) => Kind::UpdateToken(token::encode_update(update)),
         Command::SetDrained { location, is_drained: true } => Kind::Drain(location.clone()),
         Command::SetDrained { location, is_drained: false } => Kind::Undrain(location.clone()),
+        Command::Versions(update) => Kind::UpdateVersions(crate::versions::encode_update(update)),
         Command::SetDegraded(degraded) => Kind::SetDegraded(*degraded),
         Command::RecordRegionUse(uses) => Kind::RecordRegionUse(crate::region_use::encode_command(uses)),
         Command::RecordOwnership { of, ownership } => Kind::RecordOwnership(storage::RecordOwnership {
@@ -412,6 +413,7 @@ pub(super) fn decode(command: storage::Command) -> Result<Command, Error> {
         },
         Kind::Drain(location) => Command::SetDrained { location, is_drained: true },
         Kind::Undrain(location) => Command::SetDrained { location, is_drained: false },
+        Kind::UpdateVersions(update) => Command::Versions(Box::new(crate::versions::decode_update(update)?)),
         Kind::SetDegraded(degraded) => Command::SetDegraded(degraded),
         Kind::SetArchiving(archives) => Command::SetArchiving(archives),
         Kind::Archived(archived) => Command::Archived(decode_archived(&archived)?),

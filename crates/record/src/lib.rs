@@ -31,6 +31,7 @@ mod tenant;
 mod tenure;
 mod token;
 mod tree;
+mod versions;
 mod waits;
 mod world;
 
@@ -194,6 +195,7 @@ pub fn command_len(command: &Command) -> usize {
         },
         Command::Cancel { reason, .. } => reason.len(),
         Command::ClaimKey { tenant, key, .. } => tenant.len() + key.len(),
+        Command::Versions(update) => versions::update_len(update),
         Command::CountStopped { calls, .. } => calls.len() * BASE,
         Command::Ledger(update) => ledger::update_len(update, BASE),
         Command::Once { command, .. } => command.as_deref().map_or(0, command_len),

@@ -86,6 +86,7 @@ pub(super) fn encode(row: &Row, out: &mut Vec<u8>) {
         Row::MemoryUsage(row) => seal(out, &memory::encode_usage(row)),
         Row::Ownership(row) => seal(out, &common::ownership(**row)),
         Row::RegionUse(regions) => seal(out, &crate::region_use::encode_row(regions)),
+        Row::Versions(known) => seal(out, &crate::versions::encode_row(known)),
         Row::Tenures(tenures) => seal(out, &tenure::encode_row(tenures)),
         Row::Schedule(row) => seal(out, &schedule::encode_row(row)),
         Row::Queued(row) => seal(out, &admission::encode_queued(*row)),
@@ -181,6 +182,7 @@ pub(super) fn decode(key: &Key, bytes: &[u8]) -> Result<Row, Error> {
         Key::MemoryUsage(..) => Row::MemoryUsage(memory::decode_usage(unseal(bytes)?)),
         Key::Ownership(_) => Row::Ownership(Box::new(to_ownership(&unseal(bytes)?)?)),
         Key::RegionUse(..) => Row::RegionUse(crate::region_use::decode_row(unseal(bytes)?)?),
+        Key::Versions(_) => Row::Versions(crate::versions::decode_row(unseal(bytes)?)),
         Key::Tenures => Row::Tenures(tenure::decode_row(unseal(bytes)?)?),
         Key::Schedule(..) => Row::Schedule(Box::new(schedule::decode_row(unseal(bytes)?)?)),
         Key::Queued(_) => Row::Queued(admission::decode_queued(unseal(bytes)?)),
@@ -229,6 +231,7 @@ pub(super) fn decode(key: &Key, bytes: &[u8]) -> Result<Row, Error> {
         | Key::TenantToken(..)
         | Key::Expired(..)
         | Key::TenantPause(..)
+        | Key::Pinned(..)
         | Key::InboxCursor(..)
         | Key::Inbox(..) => {
             unseal::<Empty>(bytes)?;
@@ -344,6 +347,7 @@ fn encode_session(row: &SessionRow) -> storage::SessionRow {
         first_approval_dispatch: row.first_approval.map_or(0, |(_, dispatch)| dispatch.0),
         stopped: (row.stopped != machine::Usage::default()).then(|| usage(row.stopped)),
         account: ledger::encode_account(&row.account),
+        pins: row.pins.iter().map(crate::versions::encode_pin).collect(),
     }
 }
 
@@ -397,6 +401,7 @@ fn decode_session(row: storage::SessionRow) -> Result<SessionRow, Error> {
         first_approval: to_step_option(row.first_approval)?
             .map(|first| (first, Dispatch(row.first_approval_dispatch))),
         stopped: to_usage(row.stopped),
+        pins: row.pins.into_iter().map(crate::versions::decode_pin).collect(),
         account: row.account.map(ledger::decode_account).unwrap_or_default(),
     })
 }

@@ -38,12 +38,12 @@ pub(crate) fn desired_workers(
     let mut queues: BTreeMap<QueueKey, Demand> = BTreeMap::new();
     for listing in listings {
         for entry in listing.queues {
-            let demand = queues.entry(QueueKey { tenant: entry.tenant, queue: entry.queue }).or_default();
+            let demand = queues.entry(QueueKey::new(entry.tenant, entry.queue)).or_default();
             demand.tasks += entry.waiting + entry.running;
         }
         for worker in listing.workers {
             for queue in worker.queues {
-                let demand = queues.entry(QueueKey { tenant: worker.tenant.clone(), queue }).or_default();
+                let demand = queues.entry(QueueKey::new(worker.tenant.clone(), queue)).or_default();
                 // A worker that is stopping has no capacity, which says nothing about its successors.
                 demand.workers += u64::from(worker.capacity > 0);
                 demand.slots += u64::from(worker.capacity);
@@ -75,14 +75,22 @@ mod tests {
             capacity: *capacity,
             busy: 0,
             silent_ms: 0,
+            version: None,
         };
-        let queue = QueueEntry { tenant: "t".into(), queue: "q".into(), waiting, running, stranded: None };
+        let queue = QueueEntry {
+            tenant: "t".into(),
+            queue: "q".into(),
+            version: String::new(),
+            waiting,
+            running,
+            stranded: None,
+        };
         Listing { workers: capacities.iter().map(worker).collect(), queues: vec![queue] }
     }
 
     #[test]
     fn desired_workers_follow_tasks_capacity_and_limit() {
-        let key = QueueKey { tenant: "t".into(), queue: "q".into() };
+        let key = QueueKey::new("t".into(), "q".into());
         for (listings, limit, expected) in [
             (vec![listing(0, 0, &[4])], None, 0),
             (vec![listing(1, 0, &[]), listing(0, 1, &[4]), listing(0, 1, &[])], None, 1),

@@ -51,6 +51,7 @@ mod times;
 mod tokens;
 pub mod updates;
 pub mod upkeep;
+mod versions;
 mod waits;
 mod workflows;
 mod world;

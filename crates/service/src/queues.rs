@@ -52,7 +52,7 @@ fn queue_of(view: &impl Read, tenant: &str, task: &TaskId) -> Option<(String, bo
 /// Lists workers and queues, and limits queues.
 #[derive(Debug)]
 pub struct Queues {
-    shards: Shards,
+    pub(crate) shards: Shards,
     workers: Arc<Workers>,
 }
 
@@ -109,8 +109,17 @@ impl Queues {
         let (listings, nodes_missing) = self.workers.list(None).await;
         for (node, listing) in listings {
             for worker in listing.workers.into_iter().filter(|worker| worker.tenant == tenant) {
-                let WorkerEntry { name, queues, capacity, busy, silent_ms, .. } = worker;
-                workers.push(Worker { name, silent_ms, queues, capacity, busy, node: node.0, region: None });
+                let WorkerEntry { name, queues, capacity, busy, silent_ms, version, .. } = worker;
+                workers.push(Worker {
+                    name,
+                    silent_ms,
+                    queues,
+                    capacity,
+                    busy,
+                    version,
+                    node: node.0,
+                    region: None,
+                });
             }
         }
         WorkerList { workers, nodes_missing, missing_regions: Vec::new() }
@@ -132,6 +141,8 @@ impl Queues {
                 queue.running += entry.running;
                 let stranded = entry.stranded.unwrap_or_default();
                 let next_cursor = stranded.last().filter(|_| stranded.len() >= STRANDED_MAX).cloned();
+                let pinned = stranded.iter().filter(|_| !entry.version.is_empty());
+                queue.missing_versions.extend(pinned.map(|session| (session.clone(), entry.version.clone())));
                 queue.add_stranded(stranded, next_cursor);
             }
             for worker in listing.workers.into_iter().filter(|worker| worker.tenant == tenant) {
@@ -189,6 +200,6 @@ impl Queues {
         let view = self.shards.group(ShardId(0))?.latest();
         let limits = machine::queue_limits(&view, tenant);
         view.check().map_err(errors::storage)?;
-        Ok(limits.into_iter().map(|(tenant, queue, limit)| (QueueKey { tenant, queue }, limit)).collect())
+        Ok(limits.into_iter().map(|(tenant, queue, limit)| (QueueKey::new(tenant, queue), limit)).collect())
     }
 }

@@ -92,6 +92,7 @@ impl Sessions {
         let starts = Arc::new(starts(&store, &workflows, &capacity, services, &options));
         let Options { wait_limit, stopping, quotas, .. } = options;
         let reads = Arc::new(Reads {
+            evaluator: Arc::clone(&services.evaluator),
             shards: shards.clone(),
             store: store.clone(),
             workers: Arc::clone(&services.workers),

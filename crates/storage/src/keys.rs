@@ -77,6 +77,8 @@ enum Tag {
     Tally = 221,
     TallyCursor = 222,
     World = 225,
+    Versions = 232,
+    Pinned = 233,
     AuditHead = 235,
     AuditSent = 236,
     Audit = 237,
@@ -246,6 +248,10 @@ pub(crate) fn append_key(out: &mut Vec<u8>, key: &Key) {
         Key::Directory(kind) => out.tag(Tag::Directory).raw(&[*kind as u8]),
         Key::Tenures => out.tag(Tag::Tenures),
         Key::RegionUse(month, name) => out.tag(Tag::RegionUse).number(month.0).text(name),
+        Key::Versions(tenant) => out.tag(Tag::Versions).text(tenant),
+        Key::Pinned(names, id) => {
+            out.tag(Tag::Pinned).text(&names[0]).text(&names[1]).text(&names[2]).session(*id)
+        }
         Key::AuditHead => out.tag(Tag::AuditHead),
         Key::AuditSent => out.tag(Tag::AuditSent),
         Key::Audit(seq) => out.tag(Tag::Audit).number(*seq),
@@ -363,6 +369,8 @@ pub fn decode_key(bytes: &[u8]) -> Option<Key> {
             [3] => WorldKey::Revision(read.text()?),
             _ => return None,
         }),
+        232 => Key::Versions(read.text()?),
+        233 => Key::Pinned(Box::new([read.text()?, read.text()?, read.text()?]), read.session()?),
         235 => Key::AuditHead,
         236 => Key::AuditSent,
         237 => Key::Audit(read.number()?),

@@ -78,7 +78,7 @@ impl Fixture {
 /// The queue of the fixture's tasks, and their rank in it.
 pub(crate) fn queue() -> (Arc<QueueKey>, Rank) {
     let rank = Rank { priority: Priority::Normal, key: "".into(), weight: 1 };
-    (Arc::new(QueueKey { tenant: "test".into(), queue: "q".into() }), rank)
+    (Arc::new(QueueKey::new("test".into(), "q".into())), rank)
 }
 
 /// Waits until a condition holds.

@@ -11,6 +11,7 @@
 //!   is unknown whether it was assigned, the dispatch is raised first.
 //! - A worker is alive while its node hears from it; a node is alive while it announces itself. Lost tasks are
 //!   assigned again under a new dispatch. That counts as a failed attempt only if it happens repeatedly.
+//! - Tasks of sessions that are pinned to a version wait in a line of their own. The others go to the newest version.
 //! - A node reads saved results for its workers page by page, from its own replica or from another node's.
 //! - The leader prices the model calls in a save. If they use up a budget, it takes the task away before it answers.
 //! - [`Streams`] keeps what agents and workers write, in the leader's memory.
@@ -36,7 +37,7 @@ pub use delivery::Delivery;
 pub use dispatch::{Running, redispatch, until_durable};
 pub use listing::{Listing, QueueEntry, STRANDED_MAX, WorkerEntry};
 pub use matching::{Ended, Lease, Matching, OfferResult, Placement, Rank, Slot, Start, resolution};
-pub use pool::{Connection, Hello, Pool, ToWorker};
+pub use pool::{Connection, Hello, Pool, ToWorker, Version};
 pub use service::{Load, Workers};
 pub use streams::{LIVE_STEPS_MAX, StreamCounts, StreamPermit, StreamWriter, Streams, TextKind};
 pub use task::{Assignment, QueueKey, TaskId, TaskResult, numbered_key, short_text};

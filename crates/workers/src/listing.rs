@@ -33,15 +33,21 @@ pub struct WorkerEntry {
     pub busy: u32,
     /// Milliseconds since its last message.
     pub silent_ms: u64,
+    /// The version of its code.
+    #[serde(default)]
+    pub version: Option<String>,
 }
 
-/// One leader's part of a queue.
+/// One leader's part of a queue, for one version.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct QueueEntry {
     /// The tenant that owns the queue.
     pub tenant: String,
     /// The name of the queue.
     pub queue: String,
+    /// The version that these sessions are pinned to; empty for none.
+    #[serde(default)]
+    pub version: String,
     /// Number of tasks that wait for a worker.
     pub waiting: u64,
     /// Number of tasks that workers are running.

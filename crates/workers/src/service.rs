@@ -56,6 +56,7 @@ impl Workers {
         let transfers = Arc::<Transfers>::default();
         let tasks = vec![
             tokio::spawn(transfers::expire(Arc::clone(&transfers))),
+            tokio::spawn(pool::pin_sessions(Arc::clone(&pool))),
             tokio::spawn(pool::announce(Arc::clone(&pool))),
             tokio::spawn(pool::expire_workers(Arc::clone(&pool))),
             tokio::spawn(pool::share_limits(Arc::clone(&pool), Arc::clone(&matching))),

@@ -1,6 +1,7 @@
 //! Tasks and their ids, in memory and between nodes.
 
 use std::{
+    borrow::Cow,
     fmt::{self, Write as _},
     str::FromStr,
     sync::Arc,
@@ -11,13 +12,37 @@ use ids::{Dispatch, SessionId, StepId};
 use machine::Work;
 use proto::{api, peer};
 
-/// A queue of a tenant.
+/// A queue of a tenant, or one of its lines.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct QueueKey {
     /// The tenant.
     pub tenant: String,
     /// Its name.
     pub queue: String,
+    /// For the line of the sessions that are pinned to this version. Empty for the others, and for the whole queue.
+    pub version: String,
+}
+
+impl QueueKey {
+    /// The key of a whole queue.
+    #[must_use]
+    pub fn new(tenant: String, queue: String) -> Self {
+        Self { tenant, queue, version: String::new() }
+    }
+
+    /// Whether it is the line of a version.
+    #[must_use]
+    pub fn is_pinned(&self) -> bool {
+        !self.version.is_empty()
+    }
+
+    pub(crate) fn whole(&self) -> Cow<'_, Self> {
+        if self.is_pinned() {
+            Cow::Owned(Self::new(self.tenant.clone(), self.queue.clone()))
+        } else {
+            Cow::Borrowed(self)
+        }
+    }
 }
 
 /// Identifies one assignment of a step's work. No two workers ever get the same one.

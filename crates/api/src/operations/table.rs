@@ -299,6 +299,12 @@ operations! {
         http(GET "/v1/workers", Merged, Read, Counted);
     ListQueues: Api, QueuesRead,
         http(GET "/v1/queues", Merged, Read, Counted);
+    ListVersions: Api, QueuesRead,
+        http(GET "/v1/versions", Merged, Read, Counted);
+    MoveSession: Api, QueuesWrite,
+        http(POST "/v1/sessions/{id}/move", Session, Idempotent, Counted);
+    GetJournal: Api, SessionsRead,
+        http(GET "/v1/sessions/{id}/journal", Session, Read, Counted);
     GetCache: Api, ClusterInspect,
         http(GET "/v1/cache", Local, Read, Counted);
     ClearCache: Api, CacheClear,

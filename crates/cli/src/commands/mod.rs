@@ -57,6 +57,7 @@ pub(crate) mod token;
 pub(crate) mod up;
 mod updates;
 mod vendors;
+mod versions;
 pub(crate) mod workers;
 mod workflow_diff;
 mod workflow_files;

@@ -49,6 +49,7 @@ pub(super) async fn queues(client: &Client) -> anyhow::Result<QueueList> {
             all.missing_regions.extend(page.missing_regions);
             if let Some(next) = page.queues.into_iter().find(|next| next.queue == queue.queue) {
                 queue.stranded.extend(next.stranded);
+                queue.missing_versions.extend(next.missing_versions);
                 queue.next_cursor = next.next_cursor;
             }
         }

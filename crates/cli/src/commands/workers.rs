@@ -13,7 +13,7 @@ use api::queues::{self, QueueList, SetQueueRequest};
 use clap::{Args, Subcommand};
 use futures_util::FutureExt as _;
 use rustix::process::{DumpableBehavior, set_dumpable_behavior};
-use sdk::worker::{Failure, Options, Task};
+use sdk::worker::{Failure, Identity, Options, Task};
 use serde::Serialize;
 use serde_json::{Map, Value};
 use tokio::sync::watch;
@@ -22,7 +22,7 @@ use super::{
     arguments::duration,
     mcp_servers::McpServers,
     merged::{in_region, warn_of_missing},
-    pages,
+    pages, versions,
 };
 use crate::{
     Remote,
@@ -49,12 +49,19 @@ pub(crate) enum Command {
         #[command(flatten)]
         remote: Remote,
     },
-    /// List the sessions whose tasks wait in a queue without workers. Exit code 4 if there are any, or if a node or a
-    /// region behind a router does not answer.
+    /// List the sessions whose tasks wait in a queue without workers, or without those of their version. Exit code 4
+    /// if there are any, or if a node or a region behind a router does not answer.
     Stranded {
         #[command(flatten)]
         remote: Remote,
     },
+    /// List the versions of workers, and how many sessions still need each.
+    Versions {
+        #[command(flatten)]
+        remote: Remote,
+    },
+    /// Pin sessions to another version of their workers. A task that is running stays with its worker until it waits.
+    Move(versions::MoveArgs),
     /// Limit how many tasks of a queue run at once, on all workers of all regions together. Running tasks continue.
     Limit {
         /// Name of the queue.
@@ -105,6 +112,9 @@ pub(crate) struct RunWorkerArgs {
     /// Name of the worker; by default the host name and the process id.
     #[arg(long)]
     name: Option<String>,
+    /// Version of the command. A session stays with the version that got its first task of a queue.
+    #[arg(long, value_name = "VERSION", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    worker_version: Option<String>,
     /// CA certificate for https URLs (PEM file).
     #[arg(long, env = "ORCHESTRA_CA")]
     ca: Option<std::path::PathBuf>,
@@ -130,6 +140,8 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
         Command::List { remote } => list(&remote).await,
         Command::Stranded { remote } => stranded(&remote).await,
+        Command::Versions { remote } => versions::list(&remote).await,
+        Command::Move(args) => versions::move_sessions(args).await,
         Command::Limit { queue, limit, per, remote, .. } => set_limit(&queue, limit, per, &remote).await,
     }
 }
@@ -139,9 +151,11 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
 struct Stranded<'a> {
     queue: &'a str,
     session: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    missing_version: Option<&'a String>,
 }
 
-fn warn_of_silent(nodes: &[u64]) {
+pub(super) fn warn_of_silent(nodes: &[u64]) {
     for node in nodes {
         warn(&format!("node {node} does not answer: its workers and tasks are missing"));
     }
@@ -153,11 +167,20 @@ async fn stranded(remote: &Remote) -> anyhow::Result<ExitCode> {
     warn_of_silent(&nodes_missing);
     let mut stranded = Vec::new();
     for queue in &queues {
-        stranded.extend(queue.stranded.iter().map(|session| Stranded { queue: &queue.queue, session }));
+        stranded.extend(queue.stranded.iter().map(|session| Stranded {
+            queue: &queue.queue,
+            session,
+            missing_version: queue.missing_versions.get(session),
+        }));
     }
     match remote.output {
         Format::Json => json(&serde_json::json!({"stranded": stranded})),
         _ if stranded.is_empty() => line("every queue with tasks has a worker"),
+        _ if stranded.iter().any(|task| task.missing_version.is_some()) => {
+            let row =
+                |task: &Stranded<'_>| [text(task.queue), text(task.session), text(&task.missing_version)];
+            table(&["queue", "session", "missing version"], stranded.iter().map(row));
+        }
         _ => table(&["queue", "session"], stranded.iter().map(|task| [text(task.queue), text(task.session)])),
     }
     let is_whole = nodes_missing.is_empty() && missing_regions.is_empty();
@@ -208,8 +231,9 @@ async fn list(remote: &Remote) -> anyhow::Result<ExitCode> {
         return Ok(ExitCode::SUCCESS);
     }
     let rows = workers.body.workers.iter().map(|worker| {
+        let version = worker.version.as_ref().map(|version| format!(" (version {})", text(version)));
         [
-            in_region(&worker.name, worker.region.as_deref()),
+            in_region(&worker.name, worker.region.as_deref()) + version.as_deref().unwrap_or_default(),
             text(&worker.node),
             text(&worker.queues),
             text(&worker.busy),
@@ -230,6 +254,12 @@ async fn list(remote: &Remote) -> anyhow::Result<ExitCode> {
         ]
     });
     table(&["queue", "waiting", "running", "workers", "slots", "limit", "per (ms)"], rows);
+    // The lists above must also be shown while a shard is down, and by nodes that know no versions.
+    if let Ok(list) = client.call(&api::versions::LIST).send().await
+        && !list.body.versions.is_empty()
+    {
+        versions::show(&list.body.versions, list.body.missing_regions.is_empty());
+    }
     Ok(ExitCode::SUCCESS)
 }
 
@@ -249,7 +279,7 @@ pub(crate) async fn run_worker(args: RunWorkerArgs) -> anyhow::Result<ExitCode> 
         Some(path) => Some(textfile::read(path).with_context(|| path.display().to_string())?),
         None => None,
     };
-    let certificate = args.certificate.read()?;
+    let identity = Identity { certificate: args.certificate.read()?, version: args.worker_version };
     let credentials = Credentials {
         token: args.token.as_deref(),
         client_cert: args.certificate.client_cert.as_deref(),
@@ -308,7 +338,7 @@ pub(crate) async fn run_worker(args: RunWorkerArgs) -> anyhow::Result<ExitCode> 
         }
     };
     let result = tokio::select! {
-        result = sdk::worker::run_with_certificate(options, certificate, handler, stop) => result,
+        result = sdk::worker::run_as(options, identity, handler, stop) => result,
         () = abandon => {
             line("abandoning running tasks; other workers will run them again");
             Ok(())

@@ -123,6 +123,7 @@ mod upgrade;
 mod upkeep;
 mod variables;
 mod vendors;
+mod versions;
 mod worker_commands;
 mod worker_failover;
 mod workers;

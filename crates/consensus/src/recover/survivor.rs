@@ -142,6 +142,7 @@ fn sessions_of(command: &Command) -> Vec<SessionId> {
         Command::ResolveStep(resolve) => vec![resolve.session],
         Command::Resume(resume) => vec![resume.session],
         Command::Named { command, .. } => sessions_of(command),
+        Command::Versions(update) => update.session().into_iter().collect(),
         Command::Redispatch(steps) | Command::GiveBack(steps) | Command::Suspect { steps, .. } => {
             steps.iter().map(|(session, _)| *session).collect()
         }

@@ -28,7 +28,15 @@ struct Worker(Connection, mpsc::Receiver<ToWorker>);
 impl Worker {
     fn connect(fixture: &Fixture, capacity: u32) -> Self {
         let (tenant, name, instance) = ("test".into(), "worker".into(), "instance-1".into());
-        let hello = Hello { tenant, name, instance, queues: vec!["q".into()], capacity, tasks: Vec::new() };
+        let hello = Hello {
+            tenant,
+            name,
+            instance,
+            queues: vec!["q".into()],
+            capacity,
+            tasks: Vec::new(),
+            version: None,
+        };
         let (connection, messages) = fixture.context.services.workers.pool().connect(hello).unwrap();
         Self(connection, messages)
     }

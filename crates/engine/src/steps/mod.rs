@@ -52,6 +52,8 @@ struct TaskInfo {
     /// What earlier workers have saved.
     journal: Journal,
     rank: Rank,
+    /// The version of workers that the session is pinned to; empty for none.
+    version: String,
     /// Set if it has yet to begin its turn in a conversation.
     turn: Option<workflow::ConversationSettings>,
 }
@@ -76,16 +78,15 @@ fn step_info(job: &Job) -> Result<Option<StepInfo>, Failure> {
         let text = spec.as_ref().ok().and_then(|spec| passed_on(&spec.task));
         let task = || {
             let (tenant, path) = (rows.session.tenant.clone(), rows.values.path(step));
-            let admission = &rows.session.admission;
-            let rank = Rank {
-                priority: admission.priority,
-                key: admission.fairness_key.as_str().into(),
-                weight: admission.fairness_weight.unwrap_or(1),
+            let rank = Rank::of(&rows.session.admission);
+            let version = match &rows.definition.nodes[usize::from(step.node)].kind {
+                NodeKind::Task { queue } => rows.session.version_for(queue).to_owned(),
+                _ => String::new(),
             };
             let journal = rows.values.journal(rows.row.detail)?;
             let idempotency_key = rows.values.task_key(rows.session, step, journal.renewal.as_ref())?;
             let turn = spec.as_ref().ok().and_then(|spec| turn::to_begin(rows, spec));
-            Ok::<_, values::Error>(TaskInfo { tenant, path, idempotency_key, journal, turn, rank })
+            Ok::<_, values::Error>(TaskInfo { tenant, path, idempotency_key, journal, turn, rank, version })
         };
         Ok(StepInfo {
             stored: text.and_then(|text| rows.values.stored(step.scope, text)),

@@ -50,12 +50,14 @@ pub(super) fn assignment(
     resources: Option<Resources>,
 ) -> Result<Option<(Box<Assignment>, Rank)>, Failure> {
     check_value_len("the input", input.len())?;
-    let (NodeKind::Task { queue }, Some(TaskInfo { tenant, path, idempotency_key, journal, rank, .. })) =
-        (&node.kind, task)
+    let (
+        NodeKind::Task { queue },
+        Some(TaskInfo { tenant, path, idempotency_key, journal, rank, version, .. }),
+    ) = (&node.kind, task)
     else {
         return Ok(None);
     };
-    let queue = Arc::new(QueueKey { tenant, queue: queue.clone() });
+    let queue = Arc::new(QueueKey { tenant, queue: queue.clone(), version });
     let Work { step, attempt, dispatch, .. } = job.work;
     let id = TaskId::from(job.work);
     let (timeout_ms, traceparent) = (node.timeout_ms, short_text(trace.of_step(step, dispatch)));
@@ -83,22 +85,27 @@ pub(super) fn assignment(
 /// Assigns the work to a free worker. If none is free, the work waits in its queue and this job ends.
 pub(crate) async fn assign(job: &Job, slot: Option<Slot>, assignment: Box<Assignment>, rank: Rank) {
     let matching = &job.context.services.workers.matching;
+    let (slot, is_pinned) =
+        (slot.filter(|slot| slot.is_for(&assignment.queue)), assignment.queue.is_pinned());
     let slot = slot.or_else(|| matching.reserve_or_enqueue(&assignment.queue, job.work, &rank));
-    let Some(slot) = slot else { return leave_line_if_recalled(job) };
+    let Some(slot) = slot else { return catch_up_in_line(job, is_pinned) };
     let (started_at, timeout_ms) = (job.context.services.clock.wall(), assignment.timeout_ms);
     let offered = matching.assign(slot, assignment, (job.work, &rank)).await;
     job.release();
     match offered {
         OfferResult::Accepted(lease) => await_outcome(job, lease, started_at, timeout_ms).await,
-        OfferResult::Declined => leave_line_if_recalled(job),
+        OfferResult::Declined => catch_up_in_line(job, is_pinned),
         OfferResult::Unknown(_lease) => job.redispatch().await,
     }
 }
 
-/// Catches up with a recall that came after the plan was made, but before the step was queued.
-fn leave_line_if_recalled(job: &Job) {
+/// Catches up with a recall or a move that came after the plan was made, but before the step was queued.
+fn catch_up_in_line(job: &Job, is_pinned: bool) {
+    let matching = &job.context.services.workers.matching;
     if job.is_gone() {
-        job.context.services.workers.matching.forget(job.work.into());
+        matching.forget(job.work.into());
+    } else if is_pinned {
+        matching.follow_move(&job.context.group, job.work.session);
     }
 }
 

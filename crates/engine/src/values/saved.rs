@@ -3,8 +3,8 @@
 use std::sync::LazyLock;
 
 use bytes::Bytes;
-use ids::{Digest, Seq};
-use machine::{Read, StepDetail, limits};
+use ids::{Digest, Seq, StepId};
+use machine::{Read, SessionRow, StepDetail, limits};
 use offload::offload;
 use proto::api;
 use quick_cache::sync::Cache;
@@ -51,6 +51,27 @@ impl<R: Read> Values<'_, R> {
         };
         let renewal = self.renewal(last)?.map(input).transpose()?;
         Ok(Journal { results: page.results, position: (count > 0).then_some(page.journal), renewal })
+    }
+
+    /// The idempotency key of a task, and its input if that is stored. Otherwise that is the value of `text`.
+    ///
+    /// # Errors
+    ///
+    /// An event or a value is missing.
+    pub fn task_start(
+        &self,
+        session: &SessionRow,
+        step: StepId,
+        detail: StepDetail,
+        text: &str,
+    ) -> Result<(String, Option<Bytes>), Error> {
+        let renewal = self.journal(detail)?.renewal;
+        let key = self.task_key(session, step, renewal.as_ref())?;
+        let input = match renewal {
+            Some((_, input)) => Some(input),
+            None => self.stored(step.scope, text).map(|stored| self.content(&stored)).transpose()?,
+        };
+        Ok((key, input))
     }
 
     /// The event with which the chain that ends at `last` begins, if that is a renewal.

@@ -62,13 +62,15 @@ impl WorkerService for Service {
         };
         let (takes_large, takes_batches) = (hello.large_values, hello.batches);
         until_shards_known(&hello, &self.gateway.node).await?;
-        let hello = check(caller.tenant.clone(), hello, &self.gateway.node)?;
+        let version = hello.version.clone();
+        let mut hello = check(caller.tenant.clone(), hello, &self.gateway.node)?;
         hello.queues.iter().try_for_each(|queue| caller.require_queue(queue))?;
         if !caller.grant.serves_all() {
             let check = |queue: &str| caller.require_queue(queue);
             self.gateway.queues.check_held(&caller.tenant, &hello.tasks, check).await?;
         }
         let _turn = self.gateway.quotas.admit_worker(&hello.tenant, &hello.instance).await?;
+        hello.version = self.gateway.queues.register_version(&hello.tenant, &hello.queues, version).await?;
         let pool = self.gateway.queues.workers().pool();
         let capacity = hello.capacity;
         let Some((connection, orders)) = pool.connect(hello) else {
@@ -84,6 +86,7 @@ impl WorkerService for Service {
             endpoints: endpoints.clone(),
             large_values: true,
             batches: true,
+            versions: true,
         };
         // The stream of orders ends with the worker's stream, and vice versa.
         let (alive, ended) = mpsc::channel::<()>(1);
@@ -150,7 +153,7 @@ fn check(tenant: String, hello: api::Hello, node: &Node) -> Result<Hello, ApiErr
     }
     let tasks = hello.in_hand.iter().map(|id| parse(id, node)).collect::<Result<_, _>>()?;
     let api::Hello { name, instance, queues, capacity, .. } = hello;
-    Ok(Hello { tenant: tenant.into(), name: name.into(), instance, queues, capacity, tasks })
+    Ok(Hello { tenant: tenant.into(), name: name.into(), instance, queues, capacity, tasks, version: None })
 }
 
 fn parse(id: &str, node: &Node) -> Result<TaskId, ApiError> {

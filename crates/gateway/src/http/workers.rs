@@ -4,11 +4,17 @@ use std::sync::Arc;
 
 use api::{
     Done, Result,
+    journal::JournalQuery,
     queues::{QueueList, QueuesQuery, WorkerList},
+    sessions::parse_id,
+    versions::{Moved, VersionList},
 };
-use axum::extract::{Path, Query, State, rejection::QueryRejection};
+use axum::{
+    extract::{Path, Query, State, rejection::QueryRejection},
+    response::Response,
+};
 
-use super::{Body, Json, Tenant, parse};
+use super::{Body, Json, Tenant, large::whole, parse};
 use crate::state::Gateway;
 
 /// The connected workers.
@@ -34,4 +40,34 @@ pub(super) async fn set_queue(
 ) -> Result<Json<Done>> {
     gateway.queues.limit_queue(tenant, queue, &parse(body)?).await?;
     Ok(Json(Done {}))
+}
+
+/// The versions that have workers, or that sessions need.
+pub(super) async fn versions(
+    State(gateway): State<Arc<Gateway>>,
+    Tenant(tenant): Tenant,
+) -> Result<Json<VersionList>> {
+    gateway.queues.list_versions(&tenant).await.map(Json)
+}
+
+/// Pins a session to another version.
+pub(super) async fn move_session(
+    State(gateway): State<Arc<Gateway>>,
+    Tenant(tenant): Tenant,
+    Path(id): Path<String>,
+    body: Body,
+) -> Result<Json<Moved>> {
+    let (id, request) = (parse_id(&id)?, parse(body)?);
+    gateway.queues.move_session(&tenant, id, request).await.map(Json)
+}
+
+/// What the tasks of a session have saved.
+pub(super) async fn journal(
+    State(gateway): State<Arc<Gateway>>,
+    Tenant(tenant): Tenant,
+    Path(id): Path<String>,
+    query: Result<Query<JournalQuery>, QueryRejection>,
+) -> Result<Response> {
+    let (Query(query), id) = (query?, parse_id(&id)?);
+    whole(&gateway, id, &gateway.sessions.reads.journal(&tenant, id, query).await?)
 }

@@ -150,6 +150,7 @@ impl Command {
             | Self::BeginEpoch { .. }
             | Self::SetDegraded(_)
             | Self::SetDrained { .. }
+            | Self::Versions(_)
             | Self::RecordOwnership { .. }
             | Self::Audit(_)
             | Self::PutChunk(_)

@@ -119,6 +119,8 @@ pub struct SessionRow {
     pub stopped: Usage,
     /// What the ledger needs to know of it. No event shows this. Since feature level 5.
     pub account: crate::ledger::Account,
+    /// The versions of the workers that get its tasks. No event shows this. Since feature level 5.
+    pub pins: Vec<crate::VersionPin>,
 }
 
 /// What the idempotency keys of a session's effects follow from, together with the place of each step. All copies of

@@ -108,6 +108,7 @@ pub(crate) fn restart<T: Tables>(mut update: Update<'_, T>, change: Change<'_>) 
     }
     update.row.error = None;
     update.row.status = SessionStatus::Running;
+    crate::versions::index(update.tables, session, &update.row, true);
     if let Some(correction) = correction {
         update.correct(correction);
     }

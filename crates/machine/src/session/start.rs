@@ -108,6 +108,7 @@ pub(crate) fn start_in<T: Tables>(
         corrections: None,
         keys: keys.clone(),
         first_approval: None,
+        pins: Vec::new(),
         stopped: Usage::default(),
         account: Account::default(),
     };

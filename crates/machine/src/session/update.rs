@@ -403,6 +403,7 @@ impl<'a, T: Tables> Update<'a, T> {
             self.tables.delete(&Key::Timer(at, self.id, TimerKind::Deadline));
         }
         self.row.status = status;
+        crate::versions::index(self.tables, self.id, &self.row, false);
         sketch::record_end(self.tables, self.id, &self.row);
         self.row.ended_at = Some(self.now);
         let at = self.now.plus_millis(self.definition.retention_ms);

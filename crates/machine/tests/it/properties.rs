@@ -322,7 +322,10 @@ impl World {
             match effect {
                 Effect::Dispatch(work) => drop(self.in_flight.insert((work.session, work.step), work)),
                 Effect::Recall { session, step } => drop(self.in_flight.remove(&(session, step))),
-                Effect::Timer { .. } | Effect::Appended { .. } | Effect::Notice { .. } => {}
+                Effect::Timer { .. }
+                | Effect::Appended { .. }
+                | Effect::Notice { .. }
+                | Effect::Moved { .. } => {}
             }
         }
         self.check();

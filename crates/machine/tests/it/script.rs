@@ -307,7 +307,7 @@ impl Script {
                     writeln!(text, "  > timer in {} ms", at.as_millis() - self.now.as_millis()).unwrap();
                 }
                 Effect::Appended { ended: true, .. } => writeln!(text, "  > ended").unwrap(),
-                Effect::Appended { .. } | Effect::Notice { .. } => {}
+                Effect::Appended { .. } | Effect::Notice { .. } | Effect::Moved { .. } => {}
             }
         }
         text

@@ -59,3 +59,31 @@ pub(crate) fn encodings() -> Vec<(&'static str, Vec<u8>)> {
     all.push(("history of level 5", bytes.to_vec()));
     all
 }
+
+#[test]
+fn versions_and_pins_are_read_as_they_were_written() {
+    let (session, queues, version) =
+        (values::session(), vec!["a".to_owned(), "b".to_owned()], "v".to_owned());
+    let pin = machine::VersionPin { queue: "a".into(), version: version.clone() };
+    for update in [
+        machine::VersionUpdate::Register {
+            tenant: "t".into(),
+            queues: queues.clone(),
+            version: version.clone(),
+        },
+        machine::VersionUpdate::Pin { session, pin: pin.clone() },
+        machine::VersionUpdate::Move { session, queues, version: String::new() },
+    ] {
+        let command = Command::Versions(Box::new(update));
+        assert_eq!(record::decode_command(&record::encode_command(&command)).unwrap(), command);
+    }
+    let (_, key, mut row) =
+        rows::rows().into_iter().find(|(_, key, _)| matches!(key, Key::Session(_))).unwrap();
+    if let Row::Session(row) = &mut row {
+        Arc::make_mut(row).pins.push(pin);
+    }
+    let known = Row::Versions(vec![machine::KnownVersion { queue: "a".into(), version, rank: 712 }]);
+    for (key, row) in [(key, row), (Key::Versions("t".into()), known)] {
+        assert_eq!(record::decode_row(&key, &record::encode_row(&row)).unwrap(), row);
+    }
+}

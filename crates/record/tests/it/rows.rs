@@ -21,6 +21,7 @@ pub(crate) fn rows() -> Vec<(String, Key, Row)> {
     let session_row = SessionRow {
         keys: None,
         first_approval: None,
+        pins: Vec::new(),
         account: machine::ledger::Account::default(),
         stopped: machine::Usage::default(),
         tenant: "t".into(),
@@ -260,6 +261,7 @@ pub(crate) fn rows() -> Vec<(String, Key, Row)> {
             Row::MemoryUsage(_) => "MemoryUsage".to_owned(),
             Row::Ownership(_) => "Ownership".to_owned(),
             Row::RegionUse(_) => "RegionUse".to_owned(),
+            Row::Versions(_) => "Versions".to_owned(),
             Row::Tenures(_) => "Tenures".to_owned(),
             Row::Schedule(_) => "Schedule".to_owned(),
             Row::Queued(_) => "Queued".to_owned(),

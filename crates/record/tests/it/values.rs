@@ -294,6 +294,7 @@ fn command_name(command: &Command) -> &'static str {
         Command::RecordOwnership { .. } => "RecordOwnership",
         Command::LimitQueue { .. } => "LimitQueue",
         Command::Token(_) => "Token",
+        Command::Versions(_) => "Versions",
         Command::Named { .. } => "Named",
         Command::Names(_) => "Names",
         Command::World(_) => "World",

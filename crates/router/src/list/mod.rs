@@ -80,6 +80,7 @@ fn merge_lists(operation: Operation, lists: Vec<(&str, Value)>, target: &str) ->
         Operation::ListBudgets => limits::budgets(lists),
         Operation::GetTenant | Operation::ListTenants => limits::tenants(lists),
         Operation::ListTokens => totals::tokens(lists),
+        Operation::ListVersions => totals::with_missing_nodes(lists, totals::versions),
         Operation::ListQueues => totals::with_missing_nodes(lists, totals::queues),
         _ => pages::merge_pages(lists.into_iter().map(|(_, page)| page).collect(), target),
     }

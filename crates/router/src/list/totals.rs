@@ -2,7 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use api::queues::{Queue, QueueList};
+use api::{
+    queues::{Queue, QueueList},
+    versions::VersionList,
+};
 use serde_json::{Value, json};
 
 use super::limits;
@@ -71,6 +74,7 @@ pub(super) fn queues(lists: Vec<(&str, Value)>) -> Option<Value> {
             total.running = limits::total(running.iter().copied());
             total.workers += queue.workers;
             total.slots += queue.slots;
+            total.missing_versions.extend(queue.missing_versions);
             total.add_stranded(queue.stranded, queue.next_cursor);
             if total.limit.is_none() {
                 (total.limit, total.per_ms) = (queue.limit, queue.per_ms);
@@ -78,4 +82,15 @@ pub(super) fn queues(lists: Vec<(&str, Value)>) -> Option<Value> {
         }
     }
     Some(json!({"queues": totals.into_values().map(|(total, _)| total).collect::<Vec<_>>()}))
+}
+
+/// Adds up the versions of the same queue and name.
+pub(super) fn versions(lists: Vec<(&str, Value)>) -> Option<Value> {
+    let mut total = VersionList::default();
+    for (_, list) in lists {
+        for version in serde_json::from_value::<VersionList>(list).ok()?.versions {
+            total.add(version);
+        }
+    }
+    Some(json!({"versions": total.versions}))
 }

@@ -347,6 +347,10 @@ impl Relay {
                 self.ledger.hold(&fetched.task, memory);
                 self.outbox.push(Message::Fetched(fetched));
             }
+            // A node of release 0.4 would give the worker the sessions of any version.
+            Ok(Message::Welcome(welcome)) if !welcome.versions && !self.hello.version.is_empty() => {
+                self.links.remove(&region);
+            }
             Ok(_) => {}
             Err(status) => {
                 use Code::{InvalidArgument, PermissionDenied, Unauthenticated, Unimplemented};

@@ -23,7 +23,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Streaming, metadata::AsciiMetadataValue, transport::Endpoint};
 
 use super::{
-    ClientCertificate, Error, Failure, HandlerMessage, Options, Task,
+    Error, Failure, HandlerMessage, Identity, Options, Task,
     cache::{self, Cache},
     driver::Parts,
     endpoint::endpoint,
@@ -46,7 +46,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(30);
 /// A running worker. It lives as long as its tasks, and has one connection at a time.
 pub(super) struct Worker<H> {
     options: Options,
-    certificate: Option<ClientCertificate>,
+    identity: Identity,
     instance: String,
     handler: Arc<H>,
     /// With the run of its handler, once a task has all its saved results.
@@ -85,12 +85,9 @@ where
     H: Fn(Task) -> F + Send + Sync + 'static,
     F: Future<Output = Result<Value, Failure>> + Send + 'static,
 {
-    pub(super) fn new(
-        options: Options,
-        certificate: Option<ClientCertificate>,
-        handler: H,
-    ) -> Result<Self, Error> {
-        let configured = options.endpoints.iter().map(|url| endpoint(url, &options, certificate.as_ref()));
+    pub(super) fn new(options: Options, identity: Identity, handler: H) -> Result<Self, Error> {
+        let configured =
+            options.endpoints.iter().map(|url| endpoint(url, &options, identity.certificate.as_ref()));
         let configured = configured.collect::<Result<Vec<_>, _>>()?;
         if configured.is_empty() {
             return Err(Error::Endpoint { endpoint: String::new() });
@@ -99,7 +96,7 @@ where
         let instance = format!("{:032x}", rand::random::<u128>());
         Ok(Self {
             options,
-            certificate,
+            identity,
             instance,
             handler: Arc::new(handler),
             running: HashMap::new(),
@@ -277,7 +274,8 @@ where
         let scheme = connected.uri().scheme_str().unwrap_or("http");
         let urls = addresses.iter().map(|address| format!("{scheme}://{address}"));
         // Ignore invalid addresses.
-        let announced = urls.filter_map(|url| endpoint(&url, &self.options, self.certificate.as_ref()).ok());
+        let announced =
+            urls.filter_map(|url| endpoint(&url, &self.options, self.identity.certificate.as_ref()).ok());
         let mut all = self.configured.clone();
         for endpoint in announced {
             if !all.iter().any(|known| known.uri().authority() == endpoint.uri().authority()) {
@@ -327,6 +325,7 @@ where
             capacity: self.options.capacity,
             in_hand: tasks.into_iter().cloned().collect(),
             large_values: true,
+            version: self.identity.version.clone().unwrap_or_default(),
             // Tonic already writes the messages that are ready together.
             batches: false,
         };
@@ -354,6 +353,12 @@ where
         let mut incoming = response.into_inner();
         match incoming.message().await {
             Ok(Some(ToWorker { message: Some(to_worker::Message::Welcome(welcome)) })) => {
+                if self.identity.version.is_some() && !welcome.versions {
+                    let status =
+                        tonic::Status::failed_precondition("a worker with a version needs release 0.5");
+                    self.log_unreachable(endpoint, &status);
+                    return Ok(None);
+                }
                 Ok(Some((incoming, welcome)))
             }
             _ => Ok(None),

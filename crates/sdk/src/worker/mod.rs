@@ -64,6 +64,15 @@ pub struct Options {
     pub token: Option<String>,
 }
 
+/// What a worker says about itself beyond its [`Options`].
+#[derive(Debug, Clone, Default)]
+pub struct Identity {
+    /// Authenticates it instead of a token.
+    pub certificate: Option<ClientCertificate>,
+    /// The version of its code. A session stays with the version that got its first task of a queue.
+    pub version: Option<String>,
+}
+
 /// The certificate with which a client authenticates, for https URLs.
 #[derive(Clone)]
 pub struct ClientCertificate {
@@ -188,5 +197,23 @@ where
     H: Fn(Task) -> F + Send + Sync + 'static,
     F: Future<Output = Result<Value, Failure>> + Send + 'static,
 {
-    Worker::new(options, certificate, handler)?.run(stop).await
+    run_as(options, Identity { certificate, version: None }, handler, stop).await
+}
+
+/// Like [`run`], for a worker with a version or a certificate.
+///
+/// # Errors
+///
+/// As for [`run_with_certificate`].
+pub async fn run_as<H, F>(
+    options: Options,
+    identity: Identity,
+    handler: H,
+    stop: impl Future<Output = ()>,
+) -> Result<(), Error>
+where
+    H: Fn(Task) -> F + Send + Sync + 'static,
+    F: Future<Output = Result<Value, Failure>> + Send + 'static,
+{
+    Worker::new(options, identity, handler)?.run(stop).await
 }

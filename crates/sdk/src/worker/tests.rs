@@ -354,7 +354,8 @@ async fn worker_without_work_stops_though_no_node_is_reachable() {
     // Nothing listens on the port of a dropped listener.
     let address = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
     let mut worker =
-        Worker::new(options(&format!("http://{address}")), None, async |_| Ok(json!(null))).unwrap();
+        Worker::new(options(&format!("http://{address}")), Identity::default(), async |_| Ok(json!(null)))
+            .unwrap();
     worker.leaving = true;
     timeout(LIMIT, worker.run(pending())).await.expect("the worker stays").unwrap();
 }

@@ -146,9 +146,13 @@ fn removal(view: &impl Read, row: (Key, Row)) -> Vec<Command> {
             Command::DeleteConversation { tenant, name, id: row.id }
         }
         (Key::QueueLimit(tenant, queue), _) => Command::LimitQueue { tenant, queue, limit: None },
-        (Key::Workflow(tenant, _) | Key::TenantToken(tenant, _) | Key::Tally(tenant), _) => {
-            Command::Tenant { tenant, update: TenantUpdate::Forget }
-        }
+        (
+            Key::Workflow(tenant, _)
+            | Key::TenantToken(tenant, _)
+            | Key::Tally(tenant)
+            | Key::Versions(tenant),
+            _,
+        ) => Command::Tenant { tenant, update: TenantUpdate::Forget },
         _ => return Vec::new(),
     }]
 }

@@ -7,6 +7,7 @@ mod describe;
 mod events;
 mod files;
 mod filter;
+mod journal;
 mod list;
 mod profile;
 mod progress;
@@ -44,6 +45,7 @@ pub struct Reads {
     pub(crate) workers: Arc<Workers>,
     pub(crate) providers: Arc<providers::Router>,
     pub(crate) specs: Arc<SpecCache>,
+    pub(crate) evaluator: Arc<evaluator::Evaluator>,
 }
 
 impl Reads {

@@ -89,6 +89,9 @@ fn name_key() -> impl Strategy<Value = Key> {
 fn audit_key() -> impl Strategy<Value = Key> {
     prop_oneof![
         Just(Key::AuditHead),
+        text().prop_map(Key::Versions),
+        (text(), text(), text(), session())
+            .prop_map(|(tenant, queue, version, id)| Key::Pinned(Box::new([tenant, queue, version]), id)),
         Just(Key::AuditSent),
         any::<u64>().prop_map(Key::Audit),
         any::<u128>().prop_map(Key::AuditId),

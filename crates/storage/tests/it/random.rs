@@ -67,6 +67,7 @@ pub(crate) fn session_row(steps: u8) -> SessionRow {
     SessionRow {
         keys: None,
         first_approval: None,
+        pins: Vec::new(),
         account: machine::ledger::Account::default(),
         stopped: machine::Usage::default(),
         tenant: "t".into(),

@@ -20,7 +20,8 @@ impl Matching {
             let definition = view.definition(session.definition)?;
             match &definition.nodes.get(usize::from(work.step.node))?.kind {
                 NodeKind::Task { queue } => {
-                    Some(Arc::new(QueueKey { tenant: session.tenant.clone(), queue: queue.clone() }))
+                    let version = session.version_for(queue).to_owned();
+                    Some(Arc::new(QueueKey { tenant: session.tenant.clone(), queue: queue.clone(), version }))
                 }
                 _ => None,
             }

@@ -7,7 +7,7 @@ use std::{
 };
 
 use hashbrown::HashMap;
-use machine::Priority;
+use machine::{Admission, Priority};
 use tokio::time::Instant;
 
 use super::Key;
@@ -57,6 +57,13 @@ pub struct Rank {
 }
 
 impl Rank {
+    /// That of the steps of a session.
+    #[must_use]
+    pub fn of(admission: &Admission) -> Self {
+        let (key, weight) = (admission.fairness_key.as_str().into(), admission.fairness_weight.unwrap_or(1));
+        Self { priority: admission.priority, key, weight }
+    }
+
     /// The time by which a step that arrives now is ordered.
     pub(super) fn due(&self) -> Instant {
         Instant::now() + Duration::from_millis(self.priority.handicap_ms())

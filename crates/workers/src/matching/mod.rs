@@ -12,9 +12,10 @@ mod refused;
 mod save;
 mod show;
 mod usage;
+mod versions;
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     sync::{Arc, OnceLock},
 };
 
@@ -69,6 +70,8 @@ struct State {
     /// Engines of the shards that this node leads. No state is kept for other shards.
     engines: HashMap<ShardId, mpsc::UnboundedSender<Start>>,
     queues: HashMap<Arc<QueueKey>, Queue>,
+    /// The lines of versions among them, at the last announcement.
+    pinned: BTreeSet<Arc<QueueKey>>,
     waiting: BTreeMap<Key, Waiting>,
     leased: BTreeMap<Key, Leased>,
     /// The times that were given to leases as `lost_at`, earliest first. Only then are the leases searched.
@@ -175,6 +178,14 @@ pub struct Slot {
     leased: bool,
 }
 
+impl Slot {
+    /// Whether it is for a task of this line. The session may have been pinned or moved since the task was queued.
+    #[must_use]
+    pub fn is_for(&self, line: &QueueKey) -> bool {
+        *self.queue == *line
+    }
+}
+
 impl Drop for Slot {
     fn drop(&mut self) {
         if !self.leased {
@@ -218,12 +229,14 @@ impl std::fmt::Debug for Matching {
 
 impl State {
     fn reserve(&mut self, queue: &Arc<QueueKey>, me: NodeId) -> Option<NodeId> {
-        let nodes = &mut self.queues.get_mut(queue)?.nodes;
+        let line = self.queues.get_mut(queue)?;
+        let (newest, nodes) = (if queue.is_pinned() { 0 } else { line.newest() }, &mut line.nodes);
+        let is_free = |slots: &NodeSlots| slots.rank >= newest && slots.has_free_slot();
         // Prefer this node's own workers, then the node with the smallest share of slots in use.
-        let node = if nodes.get(&me).is_some_and(NodeSlots::has_free_slot) {
+        let node = if nodes.get(&me).is_some_and(is_free) {
             me
         } else {
-            let free = nodes.iter().filter(|(_, slots)| slots.has_free_slot());
+            let free = nodes.iter().filter(|(_, slots)| is_free(slots));
             *free.min_by_key(|(_, slots)| u64::from(slots.used) * 1000 / u64::from(slots.capacity))?.0
         };
         let slots = nodes.get_mut(&node)?;

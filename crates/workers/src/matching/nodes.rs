@@ -24,6 +24,8 @@ pub(super) struct NodeSlots {
     pub(super) limited: bool,
     /// How many tasks the rate limit of the queue allowed at the last announcement; `None` without one.
     pub(super) rate_room: Option<u32>,
+    /// Of the version that these slots have; 0 for none.
+    pub(super) rank: u64,
     /// Slots taken by tasks of this leader.
     pub(super) used: u32,
     /// The node declined a task because tasks of other leaders fill its slots. It then reports free slots,
@@ -101,7 +103,7 @@ impl Matching {
         let at = Some(view.shard().limited_at).filter(|at| *at != known)?;
         let limits = machine::queue_limits(&view, None).into_iter();
         view.check().ok()?;
-        Some((at, limits.map(|(tenant, queue, limit)| (QueueKey { tenant, queue }, limit)).collect()))
+        Some((at, limits.map(|(tenant, queue, limit)| (QueueKey::new(tenant, queue), limit)).collect()))
     }
 
     /// Handles a node's announcement of its workers, which is also its heartbeat.
@@ -117,14 +119,15 @@ impl Matching {
             state.leased.values_mut().filter(is_stale).for_each(|leased| leased.lost_at = Some(lost_at));
             state.deadlines.push_back(lost_at);
         }
-        let mut capacities: HashMap<Arc<QueueKey>, (u32, bool, Option<u32>)> = HashMap::new();
+        let mut capacities: HashMap<Arc<QueueKey>, (u32, bool, Option<u32>, u64)> = HashMap::new();
         for served in announce.queues {
-            let key = QueueKey { tenant: served.tenant, queue: served.queue };
-            capacities.insert(Arc::new(key), (served.capacity, served.limited, served.rate_room));
+            let key = QueueKey { tenant: served.tenant, queue: served.queue, version: served.version };
+            capacities
+                .insert(Arc::new(key), (served.capacity, served.limited, served.rate_room, served.rank));
         }
         for (key, queue) in &mut state.queues {
             if let Some(slots) = queue.nodes.get_mut(&node) {
-                (slots.capacity, slots.limited, slots.rate_room) =
+                (slots.capacity, slots.limited, slots.rate_room, slots.rank) =
                     capacities.get(key).copied().unwrap_or_default();
             }
             if queue.entries.is_empty() {
@@ -137,9 +140,10 @@ impl Matching {
         for (key, capacity) in &capacities {
             let queue = state.queues.entry(Arc::clone(key)).or_default();
             let slots = queue.nodes.entry(node).or_default();
-            (slots.capacity, slots.limited, slots.rate_room) = *capacity;
+            (slots.capacity, slots.limited, slots.rate_room, slots.rank) = *capacity;
             slots.reopen(!queue.entries.is_empty());
         }
+        state.pinned = state.queues.keys().filter(|key| key.is_pinned()).cloned().collect();
         drop(state);
         for queue in capacities.keys() {
             self.start_queued(self.state.lock(), queue);
@@ -148,7 +152,8 @@ impl Matching {
 
     /// Handles a notice of free slots from a node that declined a task.
     pub(crate) fn freed(self: &Arc<Self>, free: &peer::Free) {
-        let queue = Arc::new(QueueKey { tenant: free.tenant.clone(), queue: free.queue.clone() });
+        let (tenant, version) = (free.tenant.clone(), free.version.clone());
+        let queue = Arc::new(QueueKey { tenant, queue: free.queue.clone(), version });
         let mut state = self.state.lock();
         let slots = state.queues.get_mut(&queue).and_then(|queue| queue.nodes.get_mut(&NodeId(free.node)));
         if let Some(slots) = slots.filter(|slots| slots.full) {

@@ -97,6 +97,7 @@ impl Matching {
             id: Some(assignment.id.message()),
             tenant: assignment.queue.tenant.clone(),
             queue: assignment.queue.queue.clone(),
+            version: assignment.queue.version.clone(),
             path: assignment.path,
             attempt: assignment.attempt,
             input: assignment.input,

@@ -138,7 +138,15 @@ mod tests {
 
     fn hello(tenant: &str) -> Hello {
         let (instance, queues) = ("instance".to_owned(), vec!["other".to_owned()]);
-        Hello { tenant: tenant.into(), name: "w".into(), instance, queues, capacity: 1, tasks: Vec::new() }
+        Hello {
+            tenant: tenant.into(),
+            name: "w".into(),
+            instance,
+            queues,
+            capacity: 1,
+            tasks: Vec::new(),
+            version: None,
+        }
     }
 
     #[tokio::test(flavor = "multi_thread")]

@@ -45,6 +45,10 @@ impl Matching {
                 slots if state.slots(&task.queue).any(|slots| slots.limited) => {
                     format!("queue `{}`, whose limit allows {slots} tasks at once", task.queue.queue)
                 }
+                0 if task.queue.is_pinned() => format!(
+                    "a worker of version `{}` for queue `{}`: none is connected",
+                    task.queue.version, task.queue.queue
+                ),
                 0 => format!("a worker for queue `{}`: none is connected", task.queue.queue),
                 slots => format!("one of the {slots} slots of queue `{}`", task.queue.queue),
             };
@@ -98,6 +102,7 @@ impl Matching {
         let shown = used.map(|(key, queue)| QueueEntry {
             tenant: key.tenant.clone(),
             queue: key.queue.clone(),
+            version: key.version.clone(),
             waiting: queue.entries.len() as u64,
             running: queue.leases.saturating_sub(queue.released).into(),
             stranded: queue.is_stranded().then(|| queue.waiting_sessions(after)),
@@ -110,6 +115,6 @@ impl Matching {
 
     /// Number of tasks that wait in a queue, in the shards that this node leads.
     pub(crate) fn waiting_in(&self, queue: &QueueKey) -> u64 {
-        self.state.lock().queues.get(queue).map_or(0, |queue| queue.entries.len() as u64)
+        self.state.lock().lines(queue).map(|line| line.entries.len() as u64).sum()
     }
 }

@@ -1,6 +1,9 @@
 //! A worker's connection to this node.
 
-use std::sync::{Arc, Weak};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Weak},
+};
 
 use headroom::Lease;
 use proto::{
@@ -50,6 +53,17 @@ pub struct Hello {
     pub capacity: u32,
     /// The tasks it already has.
     pub tasks: Vec<TaskId>,
+    /// The version of its code.
+    pub version: Option<Version>,
+}
+
+/// The version of a worker's code.
+#[derive(Debug, Clone)]
+pub struct Version {
+    /// What the worker calls it.
+    pub name: String,
+    /// For each queue, its [rank](machine::KnownVersion::rank).
+    pub ranks: BTreeMap<String, u64>,
 }
 
 /// A worker's connection. Dropping it disconnects the worker.

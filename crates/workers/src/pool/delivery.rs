@@ -60,6 +60,9 @@ impl LocalPool for Pool {
         let queue = Arc::clone(&assignment.queue);
         let mut registry = self.registry.lock();
         let worker = registry.assign(assignment);
+        if !registry.unpinned.is_empty() {
+            self.has_unpinned.notify_one();
+        }
         if worker.is_none() || more {
             registry.notify_when_free(from, &queue);
         }

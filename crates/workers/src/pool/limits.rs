@@ -1,6 +1,9 @@
 //! Reads the limits of queues, and agrees with the other nodes on their [shares](super::shares).
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, Weak},
+    time::Duration,
+};
 
 use futures_util::future::join_all;
 use hashbrown::HashMap;
@@ -17,6 +20,13 @@ const ROUND_INTERVAL: Duration = Duration::from_millis(200);
 impl Pool {
     /// What this node claims.
     pub(crate) fn claims(&self) -> peer::Claims {
+        let limited: Vec<QueueKey> = self.registry.lock().shares.keys().cloned().collect();
+        let matching = self.matching.get().and_then(Weak::upgrade);
+        let backlog = |key: QueueKey| {
+            let ranks = matching.as_ref()?.version_demand(&key)?.wanted.into_iter().collect();
+            Some(peer::claims::Backlog { tenant: key.tenant, queue: key.queue, ranks })
+        };
+        let backlogs = limited.into_iter().filter_map(backlog).collect();
         let registry = self.registry.lock();
         let queues = registry.shares.iter().map(|(key, share)| peer::claims::Queue {
             tenant: key.tenant.clone(),
@@ -26,7 +36,7 @@ impl Pool {
             claimed: share.claimed(),
         });
         let queues = queues.filter(|queue| queue.capacity > 0 || queue.claimed > 0).collect();
-        peer::Claims { queues, starting: self.started.elapsed() < self.timeouts.reconnect }
+        peer::Claims { queues, backlogs, starting: self.started.elapsed() < self.timeouts.reconnect }
     }
 
     /// Applies the limits that this node's replica has. Keeps the previous ones if it cannot be read.
@@ -38,29 +48,46 @@ impl Pool {
         }
     }
 
-    /// The claims of the other nodes, by queue. `None` unless all answer whose workers may still run tasks.
-    async fn ask_others(&self, matching: &Matching) -> Option<HashMap<QueueKey, Vec<Claim>>> {
+    /// Leaves the limit of a queue to the versions for which tasks wait, or else to the newest. The share of a node
+    /// with other versions would go unused.
+    fn follow_demand(&self, matching: &Matching, key: &QueueKey, others: &[peer::claims::Backlog]) {
+        let wanted = matching.version_demand(key).map(|mut demand| {
+            let others = others.iter().filter(|of| of.tenant == key.tenant && of.queue == key.queue);
+            demand.wanted.extend(others.flat_map(|of| &of.ranks));
+            if demand.wanted.is_empty() { [demand.newest].into() } else { demand.wanted }
+        });
+        self.registry.lock().set_wanted(key, wanted);
+    }
+
+    /// The claims of the other nodes by queue, and their backlogs. `None` unless all answer whose workers may still run
+    /// tasks.
+    async fn ask_others(
+        &self,
+        matching: &Matching,
+    ) -> Option<(HashMap<QueueKey, Vec<Claim>>, Vec<peer::claims::Backlog>)> {
         let mut nodes = self.peers.nodes();
         let has_listened = self.started.elapsed() > self.timeouts.lease;
         nodes.retain(|node| *node != self.peers.me() && (!has_listened || matching.hears_from(*node)));
         let answers = nodes.iter().map(|node| request(&self.peers, *node, question::Body::Claims(Empty {})));
         let answers = join_all(answers).await;
         let mut claims: HashMap<QueueKey, Vec<Claim>> = HashMap::new();
+        let mut all_backlogs = Vec::new();
         for (node, answer) in nodes.into_iter().zip(answers) {
-            let Ok(answer::Body::Claims(peer::Claims { queues, starting: false })) = answer else {
+            let Ok(answer::Body::Claims(peer::Claims { queues, backlogs, starting: false })) = answer else {
                 return None;
             };
+            all_backlogs.extend(backlogs);
             for (key, claim) in queues.into_iter().map(|queue| to_claim(node, queue)) {
                 claims.entry(key).or_default().push(claim);
             }
         }
-        Some(claims)
+        Some((claims, all_backlogs))
     }
 }
 
 fn to_claim(node: NodeId, message: peer::claims::Queue) -> (QueueKey, Claim) {
     let peer::claims::Queue { tenant, queue, capacity, usable, claimed } = message;
-    (QueueKey { tenant, queue }, Claim { node, capacity, usable, claimed })
+    (QueueKey::new(tenant, queue), Claim { node, capacity, usable, claimed })
 }
 
 /// Keeps this node's shares up to date.
@@ -78,7 +105,10 @@ pub(crate) async fn share_limits(pool: Arc<Pool>, matching: Arc<Matching>) {
         if own.starting || own.queues.is_empty() {
             continue;
         }
-        let Some(others) = pool.ask_others(&matching).await else { continue };
+        let Some((others, backlogs)) = pool.ask_others(&matching).await else { continue };
+        for key in &limited {
+            pool.follow_demand(&matching, key, &backlogs);
+        }
         let mut registry = pool.registry.lock();
         for (key, claim) in own.queues.into_iter().map(|queue| to_claim(pool.peers.me(), queue)) {
             let Some(share) = registry.shares.get_mut(&key) else { continue };

@@ -44,6 +44,6 @@ impl Meter for Pool {
         if self.region_shares.acting_for() < self.timeouts.reconnect {
             return Err(NotReady);
         }
-        Ok(self.apply_region_share(&QueueKey { tenant: tenant.clone(), queue: queue.clone() }))
+        Ok(self.apply_region_share(&QueueKey::new(tenant.clone(), queue.clone())))
     }
 }

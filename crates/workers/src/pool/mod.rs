@@ -9,6 +9,7 @@ mod journal;
 mod limits;
 mod meter;
 mod output;
+mod pins;
 mod registry;
 mod shares;
 
@@ -29,9 +30,9 @@ use proto::{
 };
 use tokio::{sync::Notify, time::Instant};
 
-pub use self::connection::{Connection, Hello, ToWorker};
-pub(super) use self::limits::share_limits;
-use self::registry::{Loss, Registry, WaitingLeader};
+pub use self::connection::{Connection, Hello, ToWorker, Version};
+use self::registry::{Loss, Registry, Served, WaitingLeader};
+pub(super) use self::{limits::share_limits, pins::pin_sessions};
 use crate::{
     Assignment, Matching, QueueKey, TaskId, Timeouts, WorkerEntry,
     delivery::LocalPool as _,
@@ -57,6 +58,7 @@ pub struct Pool {
     limited_at: Mutex<Position>,
     region_shares: Arc<::shares::Shares>,
     changed: Notify,
+    has_unpinned: Notify,
     outboxes: Mutex<output::Outboxes>,
 }
 
@@ -78,6 +80,7 @@ impl Pool {
             limited_at: Mutex::default(),
             region_shares,
             changed: Notify::new(),
+            has_unpinned: Notify::new(),
             outboxes: Mutex::default(),
         }
     }
@@ -131,7 +134,7 @@ impl Pool {
         };
         let assignment = Assignment {
             id,
-            queue: Arc::new(QueueKey { tenant: offer.tenant, queue: offer.queue }),
+            queue: Arc::new(QueueKey { tenant: offer.tenant, queue: offer.queue, version: offer.version }),
             path: offer.path,
             // A leader of release 0.4 sends none.
             idempotency_key: offer
@@ -180,8 +183,8 @@ impl Pool {
     }
 
     fn notify_leader(&self, (node, queue): WaitingLeader, slots: u32) {
-        let (QueueKey { tenant, queue }, peers) = (QueueKey::clone(&queue), self.peers.clone());
-        let free = peer::Free { tenant, queue, slots, node: peers.me().0 };
+        let (QueueKey { tenant, queue, version }, peers) = (QueueKey::clone(&queue), self.peers.clone());
+        let free = peer::Free { tenant, queue, version, slots, node: peers.me().0 };
         tokio::spawn(async move {
             // If this is lost, the next announcement has the same effect.
             let _ = request(&peers, node, question::Body::Free(free)).await;
@@ -287,11 +290,13 @@ pub(super) async fn announce(pool: Arc<Pool>) {
         }
         let announce = {
             let registry = pool.registry.lock();
-            let queues = registry.capacities().map(|(key, slots)| {
-                let capacity = registry.shares.get(key).map_or(slots, |share| share.allowed().min(slots));
-                let rate_room = registry.shares.get(key).and_then(shares::Share::rate_room);
-                let QueueKey { tenant, queue } = key.clone();
-                peer::announce::Queue { tenant, queue, capacity, limited: capacity < slots, rate_room }
+            let lines = registry.queues().flat_map(|queue| registry.served(queue));
+            let queues = lines.map(|Served { line, slots, rank }| {
+                let share = registry.shares.get(&*line.whole());
+                let capacity = share.map_or(slots, |share| share.allowed().min(slots));
+                let (limited, rate_room) = (capacity < slots, share.and_then(shares::Share::rate_room));
+                let QueueKey { tenant, queue, version } = line;
+                peer::announce::Queue { tenant, queue, capacity, limited, rate_room, version, rank }
             });
             let queues = queues.collect();
             peer::Announce { node: pool.peers.me().0, incarnation: pool.incarnation, queues }

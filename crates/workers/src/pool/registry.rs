@@ -1,6 +1,7 @@
 //! The workers connected to this node and their tasks: the bookkeeping, without the network.
 
 mod held;
+mod versions;
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -15,6 +16,7 @@ use machine::QueueLimit;
 use tokio::{sync::mpsc, time::Instant};
 
 use self::held::HeldTask;
+pub(super) use self::versions::{Served, Unpinned};
 use super::{
     super::{Assignment, QueueKey, TaskId, WorkerEntry, unsent::Unsent},
     Hello, ToWorker,
@@ -24,7 +26,7 @@ use super::{
 /// Capacity of a worker's message channel beyond two messages per task.
 const SPARE_MESSAGES: usize = 1_024;
 
-/// A leader that waits for a free slot, and the queue it has tasks for.
+/// A leader that waits for a free slot, and the line it has tasks in.
 pub(super) type WaitingLeader = (NodeId, Arc<QueueKey>);
 
 #[derive(Default)]
@@ -38,6 +40,7 @@ pub(super) struct Registry {
     /// The tasks without a worker.
     orphans: BTreeSet<TaskId>,
     pub(super) shares: Shares,
+    pub(super) unpinned: Vec<Unpinned>,
     leaving: bool,
 }
 
@@ -60,7 +63,11 @@ struct QueueState {
     /// The worker that had the last turn (round robin).
     last_turn: u64,
     /// Leaders to notify of free slots, in the order of their requests.
-    waiting_leaders: VecDeque<NodeId>,
+    waiting_leaders: VecDeque<WaitingLeader>,
+    /// The highest rank of the versions of its workers that take tasks.
+    newest: u64,
+    /// The ranks of the versions that could use a share of its limit; `None` for all.
+    wanted: Option<BTreeSet<u64>>,
 }
 
 /// Tasks without a worker that are reported to their leader together.
@@ -96,8 +103,7 @@ impl Registry {
         let (sender, messages) =
             mpsc::channel(2 * (hello.capacity as usize + hello.tasks.len()) + SPARE_MESSAGES);
         let queues: BTreeSet<&String> = hello.queues.iter().collect();
-        let key =
-            |queue: &String| Arc::new(QueueKey { tenant: hello.tenant.to_string(), queue: queue.clone() });
+        let key = |queue: &String| Arc::new(QueueKey::new(hello.tenant.to_string(), queue.clone()));
         let queues: Vec<Arc<QueueKey>> = queues.into_iter().map(key).collect();
         for queue in &queues {
             self.queues.entry(Arc::clone(queue)).or_default().workers.insert(worker);
@@ -121,9 +127,11 @@ impl Registry {
         }
         let (unsent, last_seen) = (Unsent::new(), Instant::now());
         let own = tasks.values().flatten().copied().collect();
+        let ranked = if hello.version.is_some() { queues.clone() } else { Vec::new() };
         let added = Worker { hello, queues, tasks: own, busy, messages: sender, unsent, last_seen };
         added.enlist(worker, &mut self.queues);
         self.workers.insert(worker, added);
+        self.rank_versions(&ranked);
         Some(Added { worker, messages, tasks })
     }
 
@@ -138,6 +146,9 @@ impl Registry {
             if state.workers.is_empty() {
                 self.queues.remove(queue);
             }
+        }
+        if worker.version().is_some() {
+            self.rank_versions(&worker.queues);
         }
         let now = Instant::now();
         for task in &worker.tasks {
@@ -174,8 +185,11 @@ impl Registry {
 
     /// Stops giving tasks to a worker.
     pub(super) fn retire(&mut self, worker: u64) {
-        if let Some(worker) = self.workers.get_mut(&worker) {
-            worker.hello.capacity = 0;
+        let Some(worker) = self.workers.get_mut(&worker) else { return };
+        worker.hello.capacity = 0;
+        if worker.version().is_some() {
+            let queues = worker.queues.clone();
+            self.rank_versions(&queues);
         }
     }
 
@@ -188,8 +202,10 @@ impl Registry {
 
     /// Gives a task to the next worker of its queue that has a free slot, and returns the worker's name.
     pub(super) fn assign(&mut self, mut assignment: Box<Assignment>) -> Option<Arc<str>> {
-        let has_room = self.shares.get(assignment.queue.as_ref()).is_none_or(Share::has_room);
-        let (queue, state) = self.queues.get_key_value_mut(&assignment.queue).filter(|_| has_room)?;
+        let (queue, state) = self.queues.get_key_value_mut(&*assignment.queue.whole())?;
+        if !self.shares.get(queue.as_ref()).is_none_or(Share::has_room) {
+            return None;
+        }
         for _ in 0..state.candidates.len() {
             let next = state.candidates.range(state.last_turn + 1..).next();
             let Some(&id) = next.or_else(|| state.candidates.first()) else { break };
@@ -198,17 +214,25 @@ impl Registry {
                 state.candidates.remove(&id);
                 continue;
             };
+            if !worker.serves(&assignment.queue, state.newest) {
+                continue;
+            }
             let Ok(room) = worker.messages.try_reserve() else { continue };
             if !worker.unsent.admit(&mut assignment) {
                 continue;
             }
             let held = HeldTask::new(&worker.hello.tenant, vec![Arc::clone(queue)], Some(id));
-            if let Some(share) = self.shares.get_mut(assignment.queue.as_ref()) {
+            if let Some(share) = self.shares.get_mut(queue.as_ref()) {
                 share.start(assignment.id, Instant::now());
             }
             self.tasks.insert(assignment.id, held);
             worker.tasks.insert(assignment.id);
-            room.send(ToWorker::Task(assignment));
+            match worker.hello.version.as_ref().filter(|_| !assignment.queue.is_pinned()) {
+                Some(version) => {
+                    self.unpinned.push(Unpinned { worker: id, version: version.name.clone(), assignment })
+                }
+                None => room.send(ToWorker::Task(assignment)),
+            }
             worker.busy += 1;
             return Some(Arc::clone(&worker.hello.name));
         }
@@ -216,11 +240,11 @@ impl Registry {
     }
 
     /// Registers a leader to notify when this queue has a free slot.
-    pub(super) fn notify_when_free(&mut self, leader: NodeId, queue: &Arc<QueueKey>) {
-        if let Some(state) = self.queues.get_mut(queue)
-            && !state.waiting_leaders.contains(&leader)
+    pub(super) fn notify_when_free(&mut self, leader: NodeId, line: &Arc<QueueKey>) {
+        if let Some(state) = self.queues.get_mut(&*line.whole())
+            && !state.waiting_leaders.iter().any(|(node, of)| *node == leader && of.version == line.version)
         {
-            state.waiting_leaders.push_back(leader);
+            state.waiting_leaders.push_back((leader, Arc::clone(line)));
         }
     }
 
@@ -238,8 +262,16 @@ impl Registry {
         let has_room = |queue: &Arc<QueueKey>| self.shares.get(queue.as_ref()).map(Share::has_room);
         let limited = worker.queues.iter().filter(|queue| has_room(queue) == Some(true));
         let queues = limited.chain(worker.queues.iter().filter(|queue| has_room(queue).is_none()));
-        let (all, pop) = (&mut self.queues, |queue: &mut QueueState| queue.waiting_leaders.pop_front());
-        queues.filter_map(|queue| Some((all.get_mut(queue).and_then(pop)?, Arc::clone(queue)))).next()
+        for queue in queues {
+            let Some(state) = self.queues.get_mut(queue) else { continue };
+            // Room under a limit is for any version.
+            let is_limited = self.shares.contains_key(queue.as_ref());
+            let fits = |(_, line): &WaitingLeader| is_limited || worker.serves(line, state.newest);
+            if let Some(index) = state.waiting_leaders.iter().position(fits) {
+                return state.waiting_leaders.remove(index);
+            }
+        }
+        None
     }
 
     pub(super) fn is_connected(&self, worker: u64) -> bool {
@@ -317,9 +349,9 @@ impl Registry {
         of_shard.filter_map(|id| Some(self.tasks.get(id)?.orphaned_at?.elapsed())).min()
     }
 
-    /// The queues that are served, and how many tasks each can take at a time.
-    pub(super) fn capacities(&self) -> impl Iterator<Item = (&QueueKey, u32)> {
-        self.queues.keys().map(|key| (key.as_ref(), self.capacity(key)))
+    /// The queues that are served.
+    pub(super) fn queues(&self) -> impl Iterator<Item = &QueueKey> {
+        self.queues.keys().map(|key| &**key)
     }
 
     /// How many tasks the workers of a queue can take at a time.
@@ -334,8 +366,10 @@ impl Registry {
 
     /// The part of a limited queue's capacity that tasks of other queues leave.
     pub(super) fn usable(&self, queue: &QueueKey) -> u32 {
-        let free: u32 =
-            self.workers_of(queue).map(|worker| worker.hello.capacity.saturating_sub(worker.busy)).sum();
+        let wanted = self.queues.get(queue).and_then(|state| state.wanted.as_ref());
+        let is_wanted = |worker: &&Worker| wanted.is_none_or(|wanted| wanted.contains(&worker.rank(queue)));
+        let workers = self.workers_of(queue).filter(is_wanted);
+        let free: u32 = workers.map(|worker| worker.hello.capacity.saturating_sub(worker.busy)).sum();
         let running = self.shares.get(queue).map_or(0, |share| share.running.len());
         free.saturating_add(u32::try_from(running).unwrap_or(u32::MAX)).min(self.capacity(queue))
     }
@@ -365,13 +399,13 @@ impl Registry {
         let (now, mut freed) = (Instant::now(), Vec::new());
         for (key, share) in &mut self.shares {
             let mut room = share.expire(now);
-            let Some((queue, state)) = self.queues.get_key_value_mut(key) else { continue };
+            let Some(state) = self.queues.get_mut(key) else { continue };
             while room > 0
                 && let Some(leader) = state.waiting_leaders.pop_front()
             {
                 let slots = room.div_ceil(u32::try_from(state.waiting_leaders.len() + 1).unwrap_or(u32::MAX));
                 room -= slots;
-                freed.push(((leader, Arc::clone(queue)), slots));
+                freed.push((leader, slots));
             }
         }
         freed
@@ -448,6 +482,7 @@ impl Registry {
             queues: worker.hello.queues.clone(),
             capacity: worker.hello.capacity,
             busy: worker.busy,
+            version: worker.version().map(str::to_owned),
             silent_ms: u64::try_from(worker.last_seen.elapsed().as_millis()).unwrap_or(u64::MAX),
         };
         self.workers.values().map(shown).collect()

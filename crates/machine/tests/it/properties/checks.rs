@@ -90,6 +90,7 @@ impl World {
                 | Key::Staged(id, _)
                 | Key::LockPlace(_, _, _, id)
                 | Key::TenantPause(_, _, id)
+                | Key::Pinned(_, id)
                 | Key::Inbox(_, _, id, _) => id,
                 Key::Shard
                 | Key::Definition(_)
@@ -100,6 +101,7 @@ impl World {
                 | Key::Unreferenced(_)
                 | Key::CacheCleared(_)
                 | Key::QueueLimit(..)
+                | Key::Versions(_)
                 | Key::TenantBudget(_)
                 | Key::Spend(..)
                 | Key::LedgerHead

@@ -11,6 +11,7 @@ const NEVER: Duration = Duration::from_secs(3_600);
 
 fn hello(instance: &str, capacity: u32, tasks: Vec<TaskId>) -> Hello {
     Hello {
+        version: None,
         tenant: "t".into(),
         name: instance.into(),
         instance: instance.to_owned(),
@@ -21,7 +22,7 @@ fn hello(instance: &str, capacity: u32, tasks: Vec<TaskId>) -> Hello {
 }
 
 fn queue(name: &str) -> Arc<QueueKey> {
-    Arc::new(QueueKey { tenant: "t".to_owned(), queue: name.to_owned() })
+    Arc::new(QueueKey::new("t".to_owned(), name.to_owned()))
 }
 
 fn task(number: u64) -> TaskId {
@@ -217,4 +218,37 @@ fn only_the_tasks_of_a_worker_that_has_left_are_searched_for_losses() {
     assert_eq!((registry.len(), registry.instances.len()), (1, 1), "the old connection ends late");
     registry.remove(again.worker, false);
     assert!(registry.queues.is_empty() && registry.instances.is_empty());
+}
+
+#[test]
+fn pinned_tasks_go_to_their_version_and_others_to_the_newest_once_they_are_pinned() {
+    let mut registry = Registry::default();
+    let mut add = |name: &str, rank: u64| {
+        let version =
+            (rank > 0).then(|| crate::Version { name: name.into(), ranks: [("a".into(), rank)].into() });
+        registry.add(Hello { version, ..hello(name, 2, vec![]) }).unwrap()
+    };
+    let (mut new, mut old, _plain) = (add("new", 2), add("old", 1), add("plain", 0));
+    let line = |version: &str| Arc::new(QueueKey { version: version.into(), ..QueueKey::clone(&queue("a")) });
+    let assign = |registry: &mut Registry, number, version: &str| {
+        registry.assign(Box::new(Assignment { queue: line(version), ..*assignment(number, "a") }))
+    };
+    let took = [(1, ""), (2, "old"), (3, ""), (4, ""), (5, "gone")]
+        .map(|(number, version)| assign(&mut registry, number, version));
+    assert_eq!(took, [Some("new".into()), Some("old".into()), Some("new".into()), None, None]);
+    assert!(
+        old.messages.try_recv().is_ok() && new.messages.try_recv().is_err() && registry.unpinned.len() == 2
+    );
+
+    registry.notify_when_free(NodeId(7), &line(""));
+    assert_eq!(registry.finish(old.worker, task(2)).unwrap().1, None, "that slot is of no use to the leader");
+    assert_eq!(registry.hand_back(new.worker, task(3)), Some((NodeId(7), line(""))));
+    assert!(registry.take_lost(NEVER).keys().map(|loss| loss.handed_back).eq([true]));
+
+    registry.set_wanted(&queue("a"), Some([1].into()));
+    assert_eq!(registry.usable(&queue("a")), 2, "a limit is left to the version for which tasks wait");
+    registry.retire(new.worker);
+    assert_eq!(assign(&mut registry, 6, "").as_deref(), Some("old"));
+    registry.remove(old.worker, false);
+    assert_eq!(assign(&mut registry, 7, "").as_deref(), Some("plain"));
 }
