@@ -32,6 +32,8 @@ import { isLong, parseInSlices } from "./slices.js";
 import { type PrintOptions, printStream, type StreamItem, toItem } from "./stream.js";
 import type { Target } from "./task.js";
 
+/** How long a node holds a request for a reply. If it is lost meanwhile, most of the time for retries is left. */
+const UPDATE_POLL_MS = 5_000;
 /** The data of an event has at most one of these values. */
 const EVENT_VALUES = ["input", "output", "payload", "value"];
 /** How long one request waits for the end of a session. */
@@ -372,10 +374,39 @@ export class Client {
     return (await this.request<{ id: string }>("POST", path, { body: { at }, key })).id;
   }
 
-  /** Sends a session a named value. */
-  async signal(session: string, name: string, payload: unknown = null): Promise<void> {
-    const payload_json = await encode(payload, "the payload");
-    await this.#nodes.call("SignalSession", { id: session, name, payload_json, idempotency_key: randomUUID() });
+  /** Sends a session a named value. A repetition with the same `key` sends nothing. */
+  async signal(session: string, name: string, payload: unknown = null, options: { key?: string } = {}): Promise<void> {
+    const [payload_json, idempotency_key] = [await encode(payload, "the payload"), options.key || randomUUID()];
+    await this.#nodes.call("SignalSession", { id: session, name, payload_json, idempotency_key });
+  }
+
+  /**
+   * Sends the handler of a session a request of at most 1 MiB, and waits for its reply. A repetition with the same
+   * `key` sends nothing, and gets the same reply, also after the session has ended.
+   *
+   * Throws `UpdateRefused` with the handler's reason, and `AlreadyEnded` if the session ends without a reply. After a
+   * `timeout`, the handler may still get the update.
+   */
+  update<Reply = Value>(
+    session: string,
+    name: string,
+    payload: unknown = null,
+    options: WaitOptions & { key?: string } = {},
+  ): Promise<Reply> {
+    const [key, body] = [options.key || randomUUID(), { name, payload }];
+    const path = `/v1/sessions/${encodeURIComponent(session)}/update?wait_ms=${UPDATE_POLL_MS}`;
+    return limited(options, async (signal) => {
+      for (;;) {
+        const { status, reply } = await callHttp(this.#nodes, "POST", path, { body, key, signal });
+        if (status === "replied") return reply;
+      }
+    });
+  }
+
+  /** The values that the handlers of a session have published with `task.set`, by name. This wakes none. */
+  async published(session: string, options: { signal?: AbortSignal } = {}): Promise<Record<string, Value>> {
+    const path = `/v1/sessions/${encodeURIComponent(session)}/published`;
+    return (await callHttp(this.#nodes, "GET", path, { signal: options.signal })).values;
   }
 
   /** Lists what waits for approval, and paused sessions. `cursor` is the `next_cursor` of the previous page. */

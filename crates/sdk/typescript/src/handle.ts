@@ -1,6 +1,7 @@
 /** One session, as an object. */
 
 import type { Client } from "./client.js";
+import type { Value } from "./json.js";
 import type { Session } from "./sessions.js";
 
 /** A session whose output was asked for has failed, or was canceled. */
@@ -57,6 +58,14 @@ export class SessionHandle<Output = unknown> {
 
   signal(...rest: Rest<"signal">): Promise<void> {
     return this.#client.signal(this.id, ...rest);
+  }
+
+  update<Reply = Value>(...rest: Rest<"update">): Promise<Reply> {
+    return this.#client.update<Reply>(this.id, ...rest);
+  }
+
+  published(...rest: Rest<"published">): ReturnType<Client["published"]> {
+    return this.#client.published(this.id, ...rest);
   }
 
   approve(...rest: Rest<"approve">): Promise<void> {

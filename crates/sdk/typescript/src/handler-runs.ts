@@ -3,7 +3,7 @@
 import { randomUUID } from "node:crypto";
 import type { Chat } from "./chat.js";
 import { describeEnding, waitsOf } from "./differences.js";
-import { encode, failure, restore } from "./failure.js";
+import { encode, failure, restore, TaskFailed } from "./failure.js";
 import { parse, type Saved, type Value } from "./json.js";
 import { Rehearsal } from "./rehearsal.js";
 import { describeWait, Script, type ScriptOptions } from "./script.js";
@@ -34,6 +34,9 @@ export interface HandlerRun<Output = Value> {
   readonly children: { name: string; input: Value }[];
   /** What it has written to its stream, with the answers of its models. */
   readonly text: string;
+  /** To the updates that it has answered, in their order. A refusal is a `TaskFailed` with its reason. */
+  readonly replies: Value[];
+  readonly published: Record<string, Value>;
   /** The milliseconds that its waits have skipped. */
   readonly elapsed: number;
 }
@@ -67,6 +70,7 @@ export async function runHandler<Input = Value, Output = Value>(
     callConversation: conversation?.link,
   };
   const parts: HandlerRun["parts"] = [];
+  const published: HandlerRun["published"] = {};
   for (let text = await encode(input, "the input"), renewals = 0; renewals <= RENEWALS_MAX; ) {
     const rehearsal = new Rehearsal(stage, text, conversation ? [await conversation.opening()] : []);
     const ending = await rehearsal.play();
@@ -79,6 +83,9 @@ export async function runHandler<Input = Value, Output = Value>(
         input: parse(part?.input_json || "null"),
         output: parse(output_json),
       });
+    }
+    for (const { part, output_json = "null" } of rehearsal.saved) {
+      if (part?.kind === "published") published[parse(part.input_json)] = parse(output_json);
     }
     const { renew_json, output_json = "null" } = ending.outcome;
     if (renew_json) {
@@ -96,6 +103,11 @@ export async function runHandler<Input = Value, Output = Value>(
       },
       waiting,
       parts,
+      replies: parts
+        .filter(({ kind }) => kind === "reply" || kind === "refusal")
+        .sort((one, other) => one.input - other.input)
+        .map(({ kind, output }) => (kind === "reply" ? output : new TaskFailed(output, { code: "update_refused" }))),
+      published,
       questions: script.questions,
       children: script.started,
       text: texts.join(""),

@@ -10,6 +10,7 @@ import type { Run } from "./parking.js";
 import type { Ending } from "./parts.js";
 import type { Handler, Task } from "./task.js";
 import { currentTranscript, type Sink, transcribed, withHidden } from "./transcript.js";
+import { Updates } from "./updates.js";
 
 const PROMPT_BYTES_MAX = 4 << 10;
 
@@ -28,6 +29,7 @@ export function callHandler(handler: Handler, run: Run, supplied: Supplied): Pro
   const { assigned, parts } = run;
   const { session, step, queue, attempt } = assigned;
   const { memory_bytes, millicpus } = assigned.resources ?? {};
+  const updates = new Updates(parts);
   let turn: Turn | undefined;
   /** Other turns may run during a question. They see this turn's changes, and afterwards it sees theirs. */
   const aroundQuestion = (name = "ask") => {
@@ -41,6 +43,9 @@ export function callHandler(handler: Handler, run: Run, supplied: Supplied): Pro
     },
     get history() {
       return turn?.history ?? [];
+    },
+    get waiting() {
+      return updates.questions;
     },
     get id() {
       return run.assigned.id;
@@ -72,6 +77,11 @@ export function callHandler(handler: Handler, run: Run, supplied: Supplied): Pro
     reportUsage: (usage) => parts.reportUsage(usage),
     sleep: (duration) => heard(parts.sleep(duration)),
     signal: (name: string, timeout?: Duration) => heard(parts.signal(name, timeout)),
+    set: (name, value) => parts.publish(name, value),
+    onUpdate: (name, answer) => updates.register(name, answer),
+    update: (name: string, timeout?: Duration) => heard(updates.receive(name, timeout)),
+    waitUntil: (condition, timeout) => heard(updates.until(condition, timeout)),
+    withdraw: (question, reason) => heard(updates.withdraw(question, reason)),
     call: (target, input, options = {}) =>
       heard(
         parts.wait("call", () => {
@@ -80,7 +90,7 @@ export function callHandler(handler: Handler, run: Run, supplied: Supplied): Pro
           return [options.name ?? (typeof target === "string" ? target : target.queue), awaited];
         }),
       ),
-    ask: (prompt: string, value?: unknown, options: { name?: string; timeout?: Duration } = {}) =>
+    ask: (prompt: string, value?: unknown, options: { name?: string; by?: string; timeout?: Duration } = {}) =>
       heard(
         parts.ask(() => {
           const [for_ms, text] = [
@@ -92,9 +102,9 @@ export function callHandler(handler: Handler, run: Run, supplied: Supplied): Pro
           }
           const awaited = withJson(value, "the value", (value_json) => ({
             for_ms,
-            question: { prompt: text, value_json },
+            question: { prompt: text, value_json, ...role(options.by, assigned.feature_level) },
           }));
-          return [options.name ?? "ask", awaited];
+          return [options.name ?? "ask", awaited, { question: { prompt: text, value: value ?? null } }];
         }, aroundQuestion(options.name)),
       ),
     waitAny: (waits) => heard(parts.waitAny(waits)),
@@ -111,21 +121,40 @@ export function callHandler(handler: Handler, run: Run, supplied: Supplied): Pro
       };
     },
     renew: (input) => {
-      if (turn && !turn.isInPart) heard(turn.saveState("renew:state"));
-      return heard(parts.renew(encode(input, "the new input"))) as Promise<never>;
+      const text = encode(input, "the new input");
+      const renew = () => {
+        if (turn && !turn.isInPart) heard(turn.saveState("renew:state"));
+        return parts.renew(text);
+      };
+      const isHeldUp = updates.isBusy && !parts.isInPart;
+      return heard(isHeldUp ? updates.finish("started over").then(renew) : renew()) as Promise<never>;
     },
     state: {},
   };
   // Not enumerable, because it throws.
   Object.defineProperty(task, "state", { enumerable: false, get: () => (turn ?? noConversation()).state });
+  const handle = async () => {
+    const output = await handler(task);
+    if (updates.isBusy) await updates.finish("ended");
+    return output;
+  };
   const takeTurn = async () => {
     turn = new Turn(task, await task.run(OPENING, () => ({})), supplied.callConversation);
-    const output = await handler(task);
+    const output = await handle();
     await turn.end(output);
     return output;
   };
   tasks.set(parts.order, task);
-  return parts.execute(() => (parts.has(OPENING) ? takeTurn() : handler(task)));
+  return parts.execute(() => (parts.has(OPENING) ? takeTurn() : handle()));
+}
+
+function role(by: string | undefined, featureLevel: number): { role?: string } {
+  if (by === undefined) return {};
+  if (typeof by !== "string" || !by) throw new TypeError('by: expected the name of an access role, such as "finance"');
+  // A node of release 0.4 would let anybody decide.
+  if (featureLevel !== 4) return { role: by };
+  const message = "a question to a role needs a higher feature level: run `orchestra cluster finalize`";
+  throw new TaskFailed(message, { code: "not_supported", permanent: true });
 }
 
 function noConversation(): never {

@@ -36,7 +36,9 @@ export type {
   StartOptions,
   WaitOptions,
 } from "./sessions.js";
+export type { OpenQuestion } from "./strands.js";
 export { type PrintOptions, type StreamItem, type StreamKind, StreamText } from "./stream.js";
 export type { Arrival, Decision, Group, Handler, PartOptions, Resources, Retry, Target, Task, Usage } from "./task.js";
 export type { StandardSchema, ToolDefinition, ToolFunction } from "./tools.js";
+export type { Update } from "./updates.js";
 export { Worker, type WorkerOptions } from "./worker.js";

@@ -16,7 +16,7 @@ export interface Entry {
   readonly backlog: Backlog;
   /** Its index in the backlog. */
   readonly rank: number;
-  claim?: { kind: Kind; deliver: () => void };
+  claim?: { kind: Kind; deliver: () => void; isReady?: () => boolean };
 }
 
 /** The saved results of one scope. Those before `next` are delivered or passed over. */
@@ -128,8 +128,9 @@ export class Journal {
     return [FORMAT];
   }
 
-  claim(entry: Entry, kind: Kind, deliver: () => void): void {
-    entry.claim = { kind, deliver };
+  /** Unless `isReady`, the result is held back together with the later ones. */
+  claim(entry: Entry, kind: Kind, deliver: () => void, isReady?: () => boolean): void {
+    entry.claim = { kind, deliver, isReady };
     if (entry.rank < entry.backlog.next) {
       this.#belated.push(entry);
     } else {
@@ -143,13 +144,34 @@ export class Journal {
     return this.#claimed.size + this.#belated.length > 0;
   }
 
+  /** Whether the handler's next result is claimed, but not ready. */
+  get isHeldBack(): boolean {
+    const root = this.#backlogs.get("");
+    return root?.entries[root.next]?.claim?.isReady?.() === false;
+  }
+
+  /** The results of a scope. */
+  within(prefix: string): readonly Entry[] {
+    return this.#backlogs.get(prefix)?.entries ?? [];
+  }
+
+  /** Whether the handler has results left to replay, and has not got any behind the one with this index. */
+  isAhead(index: number): boolean {
+    const root = this.#backlogs.get("");
+    return root !== undefined && root.next < root.entries.length && index > (root.entries[root.next - 1]?.index ?? -1);
+  }
+
+  needFormat(): void {
+    if (this.#format === "absent") this.#format = "needed";
+  }
+
   /** Takes the next delivery. Unless `isPatient`, unclaimed results that are in the way are passed over. */
   take(isPatient: boolean): (() => void) | undefined {
     const candidates = [...this.#belated];
     for (const backlog of this.#claimed) {
       while (!isPatient && !backlog.entries[backlog.next]?.claim) passOver(backlog);
       const head = backlog.entries[backlog.next];
-      if (head?.claim) candidates.push(head);
+      if (head?.claim && head.claim.isReady?.() !== false) candidates.push(head);
     }
     if (candidates.length === 0) return undefined;
     const entry = candidates.reduce((earliest, other) => (other.index < earliest.index ? other : earliest));

@@ -15,7 +15,8 @@ import { parse } from "./json.js";
 import { checkName, innerPrefix } from "./names.js";
 import { Order, type Position, type Scope, scopes } from "./order.js";
 import { breathe, isOverdue } from "./pace.js";
-import { Alarm, answerable, never, signaled, thrower } from "./promises.js";
+import { Alarm, type Answer, answerable, never, signaled, thrower } from "./promises.js";
+import { Publisher } from "./published.js";
 import { ask } from "./questions.js";
 import { failureData, isAnyOf, raised } from "./raises.js";
 import { Report } from "./report.js";
@@ -23,6 +24,7 @@ import { batches, replay } from "./results.js";
 import { retrying } from "./retry.js";
 import { changed, repeated, skipped } from "./skipped.js";
 import { isLong, parseInSlices } from "./slices.js";
+import { Strands, strands, type Traits } from "./strands.js";
 import type { PartOptions, Usage } from "./task.js";
 import { type Awaiting, type Wait, Waits } from "./waits.js";
 
@@ -76,6 +78,7 @@ interface Call extends Wait {
    * Whether it may have ended unsaved in an earlier run. Saved results may then follow from it, and not hold it back.
    */
   readonly isUnsaved?: boolean;
+  readonly traits?: Traits;
   readonly place?: Place;
 }
 
@@ -101,6 +104,8 @@ interface Finished {
 export class Parts {
   readonly #host: Host;
   readonly #journal = new Journal();
+  readonly #publisher = new Publisher(this.#journal);
+  readonly strands = new Strands();
   readonly order = new Order();
   readonly #root: Scope = { order: this.order, prefix: "", latest: new Map() };
   /** The parts by their scopes. */
@@ -160,6 +165,10 @@ export class Parts {
   /** Whether parts are running, or still were when the run ended. */
   get hasAbandoned(): boolean {
     return this.#running.size > 0;
+  }
+
+  get isInPart(): boolean {
+    return this.#scope() !== this.#root;
   }
 
   /** Runs a handler until it has ended or waits. */
@@ -260,15 +269,16 @@ export class Parts {
   }
 
   /** Takes a wait. `describe` gives its name and what it waits for; without that, it is over at once. */
-  wait(kind: Exclude<Kind, "run">, describe: () => [string, Awaiting | undefined]): Promise<unknown> {
+  wait(kind: Exclude<Kind, "run">, describe: () => [string, Awaiting | undefined, Traits?]): Promise<unknown> {
     let made: { promise?: Promise<unknown>; call?: Call };
     try {
-      const [name, awaited] = describe();
+      const [name, awaited, traits] = describe();
       // It may be withdrawn before anybody looks at it.
       if (awaited instanceof Promise) awaited.catch(() => {});
-      const waitsAlone = kind === "sleep" || kind === "signal";
+      const isBeside = traits?.isPassive || traits?.isLocal || strands.getStore();
+      const waitsAlone = (kind === "sleep" || kind === "signal") && !isBeside;
       const isShared = !waitsAlone || this.#host.concurrentWaits || this.#scope() !== this.#root;
-      made = this.#call(name, kind, awaited && { awaited, isShared });
+      made = this.#call(name, kind, awaited && { awaited, isShared, traits });
     } catch (error) {
       made = { promise: Promise.reject(error) };
     }
@@ -277,7 +287,32 @@ export class Parts {
     return promise;
   }
 
-  ask(describe: () => [string, Awaiting], after?: () => Promise<unknown>): Promise<unknown> {
+  /** Ends a wait with a result that is not saved. A replay comes to it at the same point. */
+  interrupt(answer: Answer, result: unknown): void {
+    this.#drop((call) => call.answer === answer);
+    answer(() => result);
+  }
+
+  #drop(isDropped: (call: Wait) => boolean): void {
+    for (const call of [...this.#requested, ...this.#waits.pending].filter(isDropped)) {
+      this.#waits.pending.delete(call);
+      this.strands.end(call.answer);
+    }
+    this.#requested = this.#requested.filter((call) => !isDropped(call));
+  }
+
+  /** Fails the attempt, as an error of the handler would. */
+  fail(error: unknown): void {
+    this.#end({ error });
+  }
+
+  publish(name: string, value: unknown): void {
+    this.#hasLostCall ||= this.#isClosed;
+    this.#publisher.set(name, value);
+    this.#alarm.ring();
+  }
+
+  ask(describe: () => [string, Awaiting, Traits?], after?: () => Promise<unknown>): Promise<unknown> {
     return ask(describe, (described) => this.wait("ask", described), this.#promised, after);
   }
 
@@ -305,8 +340,7 @@ export class Parts {
       return await Promise.race(entries.map(async ([name, promise]) => ({ name, value: await promise })));
     } finally {
       const calls = current();
-      this.#requested = this.#requested.filter((call) => !calls.has(call));
-      for (const call of calls) this.#waits.pending.delete(call);
+      this.#drop((call) => calls.has(call));
       // A later `waitAny` would wait in vain for a loser.
       for (const [, promise] of entries) this.#promised.delete(promise);
     }
@@ -319,6 +353,7 @@ export class Parts {
     if (refused) return refused;
     this.#checkWait(scope, "renew");
     const [promise, answer] = answerable();
+    this.strands.begin(answer, "renew");
     this.#requested.push({ scope, stored: "renew", answer, renew_json });
     this.#alarm.ring();
     return promise;
@@ -350,7 +385,7 @@ export class Parts {
   #call(
     name: string,
     kind: Kind,
-    action?: Pick<Call, "begin" | "isUnsaved" | "awaited" | "isShared">,
+    action?: Pick<Call, "begin" | "isUnsaved" | "awaited" | "isShared" | "traits">,
     options?: PartOptions,
   ): { promise?: Promise<unknown>; call?: Call } {
     const scope = this.#scope();
@@ -361,15 +396,18 @@ export class Parts {
     const position = this.#position(scope, name, kind);
     const { stored, entry } = this.#fatally(scope, () => this.#journal.find(scope.prefix, name, kind));
     if (scope === this.#root) this.#host.noteCall?.({ name, kind, stored, awaited: action?.awaited, options });
-    const [promise, settle] = answerable();
+    const [[promise, settle], traits] = [answerable(), action?.traits];
     const answer = (result: () => unknown) => {
       this.order.delivered(position);
-      settle(result);
+      this.strands.end(answer);
+      settle(traits?.convert ? () => traits.convert?.(result()) : result);
     };
+    if ((entry || action) && (scope === this.#root || kind !== "run")) this.strands.begin(answer, stored, traits);
     this.#alarm.ring();
     if (entry) {
       const result = () => replay(entry.result, kind, () => this.#value(entry.result), options);
-      this.#journal.claim(entry, kind, () => answer(result));
+      const isReady = () => !traits?.isPassive || Boolean(this.#ending) || this.strands.mayReceive;
+      this.#journal.claim(entry, kind, () => answer(result), isReady);
       return { promise };
     }
     if (!action) return {};
@@ -508,6 +546,16 @@ export class Parts {
 
   /** Does the next thing that needs no waiting, and returns whether there was any. */
   async #advance(): Promise<boolean> {
+    const fulfilled = this.strands.fulfilled;
+    if (fulfilled) {
+      await this.#turn(() => this.interrupt(fulfilled.answer, true));
+      return true;
+    }
+    const published = this.#publisher.take();
+    if (published.length > 0) {
+      await this.#send(published);
+      return true;
+    }
     const isPatient = this.#patience > 0 && !this.#ending;
     const deliver = this.#journal.take(isPatient);
     if (deliver) {
@@ -581,6 +629,7 @@ export class Parts {
       } else if (call.begin && call.scope === this.#root && this.#host.mayBegin?.(call.stored) === false) {
         this.#waits.begin({ ...call, awaited: {}, isShared: true });
       } else if (call.begin) {
+        this.strands.end(call.answer);
         this.#running.add(call);
         call.begin();
       } else {
@@ -604,11 +653,16 @@ export class Parts {
       this.#host.report(`the handler ended ${grace} ms ago; giving up the parts that are still running: ${running()}`);
       return this.#ending;
     }
-    if (this.#journal.hasClaims || this.#requested.length > 0) {
+    if (this.#journal.isHeldBack) {
+      await this.#alarm.wait(Number.POSITIVE_INFINITY);
+    } else if (this.#journal.hasClaims || this.#requested.length > 0) {
       const began = performance.now();
       const isWoken = await this.#alarm.wait(this.#patience > 0 ? this.#patience : SETTLE_MS);
       this.#patience = isWoken ? this.#patience - (performance.now() - began) : 0;
-    } else if (this.#waits.pending.size === 0) {
+    } else if (!this.strands.areWaiting(this.#waits.pending)) {
+      if (this.#waits.pending.size > 0 && this.#running.size === 0 && !(await this.#alarm.wait(grace))) {
+        this.#host.report("the handler gets no update while it waits outside of parts: use `task.waitUntil`");
+      }
       await this.#alarm.wait(Number.POSITIVE_INFINITY);
     } else if (isBusy) {
       if (await this.#alarm.wait(grace)) return undefined;
@@ -616,7 +670,7 @@ export class Parts {
       await this.#alarm.wait(Number.POSITIVE_INFINITY);
     } else {
       await this.#save([], true);
-      if (!(await this.#alarm.wait(SETTLE_MS))) return { outcome: await this.#waits.outcome() };
+      if (!(await this.#alarm.wait(SETTLE_MS))) return { outcome: await this.#waits.outcome(this.strands) };
     }
     return undefined;
   }
@@ -635,8 +689,11 @@ export class Parts {
     const goesOn = (scope: Scope) => (scope === this.#root ? !this.#ending : !this.#failed.has(scope));
     const failures = this.#failures.splice(0).filter(({ call, hasSequel }) => hasSequel || goesOn(call.scope));
     if (failures.length + next.length === 0 && !isBeforeWait) return;
-    const results = [...this.#journal.takeFormat(), ...failures.map(({ result }) => result), ...next];
-    for (const batch of batches(results)) {
+    await this.#send([...failures.map(({ result }) => result), ...next]);
+  }
+
+  async #send(results: SavedResult[]): Promise<void> {
+    for (const batch of batches([...this.#journal.takeFormat(), ...results])) {
       const refused = await this.#host.save(this.#count, batch);
       if (refused) {
         const names = batch.map(({ name }) => JSON.stringify(name)).join(", ");

@@ -5,10 +5,11 @@ import type { Question } from "./generated/messages.js";
 import { parse, type Value } from "./json.js";
 import { never } from "./promises.js";
 import { isLong, parseInSlices } from "./slices.js";
+import type { Traits } from "./strands.js";
 import type { Decision } from "./task.js";
 import type { Awaiting } from "./waits.js";
 
-type Describe = () => [name: string, awaited: Awaiting];
+type Describe = () => [name: string, awaited: Awaiting, traits?: Traits];
 
 /**
  * Waits for a decision, and again under the next number while the saved one is about another question. `promised` has

@@ -7,11 +7,12 @@ import { type Duration, milliseconds } from "./duration.js";
 import { describe, encode, TaskFailed } from "./failure.js";
 import type * as messages from "./generated/messages.js";
 import { parse, type Value } from "./json.js";
+import { SIGNAL_PREFIX } from "./updates.js";
 
 /** A handler for which nothing but so many timers have happened in a row would probably go on for ever. */
 const TIMERS_MAX = 1_000;
 
-/** A signal that is sent `at` a time since the start. */
+/** A signal or an update that is sent `at` a time since the start. */
 export interface Signal {
   name: string;
   payload?: unknown;
@@ -28,7 +29,8 @@ export type Decide = { reason?: string; by?: string; about?: string; at?: Durati
 );
 
 export interface ScriptOptions {
-  /** Used in their order, like the decisions. */
+  /** Used in their order. Then follow the signals, and the decisions. */
+  updates?: ScriptOptions["signals"];
   signals?: readonly (Signal | readonly [name: string, payload?: unknown])[];
   decisions?: readonly (Decide | "approve" | "reject")[];
   /** For each workflow or queue: the output, an error, or a function of the input. */
@@ -54,10 +56,10 @@ export class Script {
   readonly questions: { prompt: string; value: Value }[] = [];
   readonly started: { name: string; input: Value }[] = [];
 
-  constructor({ signals = [], decisions = [], children = {}, until, ...rest }: ScriptOptions) {
+  constructor({ updates = [], signals = [], decisions = [], children = {}, until, ...rest }: ScriptOptions) {
     const [unknown] = Object.keys(rest);
     if (unknown) throw new TypeError(`${unknown}: expected an option such as signals, decisions, children or until`);
-    this.#signals = new Set(signals.map(toSignal));
+    this.#signals = new Set([...updates.map(toSignal).map(carrying), ...signals.map(toSignal)]);
     this.#decisions = new Set(decisions.map(toDecide));
     this.#children = new Map(Object.entries(children));
     this.#untilMs = until === undefined ? Number.POSITIVE_INFINITY : milliseconds(until, "until");
@@ -162,11 +164,18 @@ export class Script {
 export function describeWait(wait: Wait): string {
   if (wait.child) return `the child ${JSON.stringify(target(wait))}`;
   if (wait.question) return `a decision on ${JSON.stringify(wait.question.prompt)}`;
+  if (wait.signal?.startsWith(SIGNAL_PREFIX))
+    return `the update ${JSON.stringify(wait.signal.slice(SIGNAL_PREFIX.length))}`;
   return wait.signal ? `the signal ${JSON.stringify(wait.signal)}` : "a sleep";
 }
 
 function target({ child }: Wait): string {
   return child?.workflow || child?.queue || "";
+}
+
+/** The signal that carries an update, whose id is its number. */
+function carrying({ name, payload = null, at }: Signal, index: number): Signal {
+  return { name: SIGNAL_PREFIX + name, payload: { id: String(index + 1), payload }, at };
 }
 
 function toSignal(given: unknown): Signal {

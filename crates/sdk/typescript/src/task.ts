@@ -5,6 +5,8 @@ import type { Duration } from "./duration.js";
 import type * as messages from "./generated/messages.js";
 import type { Saved, Value } from "./json.js";
 import type { Given } from "./plain.js";
+import type { OpenQuestion } from "./strands.js";
+import type { Update } from "./updates.js";
 
 /** What it returns is the step's output, as JSON. */
 export type Handler<Input = Value> = (task: Task<Input>) => unknown;
@@ -109,6 +111,8 @@ export interface Task<Input = Value> {
    * and their changes are here afterwards.
    */
   readonly state: State;
+  /** The questions that the handler is waiting for, oldest first: those of `ask`, and of the adapter. */
+  readonly waiting: OpenQuestion[];
 
   /** Reports progress as text for people, of at most 1 KiB. It may start with a percentage: `40% indexing`. */
   progress(text: string): void;
@@ -123,6 +127,13 @@ export interface Task<Input = Value> {
    * In a part of the kind `model`, the text is the answer of an agent with the part's name, and is saved with the part.
    */
   output(text: string): void;
+
+  /**
+   * Publishes JSON of at most 64 KiB, which clients read with `published` without waking the handler. A session may
+   * have 64 names. This never waits. The value is saved before the task goes on to its next part, wait or end, and a
+   * replay does not bring back an older one.
+   */
+  set(name: string, value: unknown): void;
 
   /** Calls a function, and keeps the calls of models and tools that it makes out of the session's stream. */
   private<T>(act: () => T): T;
@@ -168,6 +179,29 @@ export interface Task<Input = Value> {
   signal<Payload = Value>(name: string, timeout: Duration | undefined): Promise<Payload | undefined>;
 
   /**
+   * From now on, answers each update of this name with what `answer` returns for its payload. A permanent `TaskFailed`
+   * refuses the update; any other error fails the attempt.
+   *
+   * Updates arrive while the handler waits, also for a person. The function is part of the handler: it is replayed, so
+   * its effects belong in parts, and it may wait too, while further updates arrive. The task ends or starts over only
+   * when all are answered. To wait for something that they change, use `waitUntil`, not a promise of your own.
+   */
+  onUpdate<Payload = Value>(name: string, answer: (payload: Payload) => unknown): void;
+
+  /** Waits for one update like `signal`. It is refused if the handler ends or starts over without a reply. */
+  update<Payload = Value>(name: string): Promise<Update<Payload>>;
+  update<Payload = Value>(name: string, timeout: Duration | undefined): Promise<Update<Payload> | undefined>;
+
+  /** Waits like `sleep` until updates have made a condition true. Returns `false` if `timeout` is over first. */
+  waitUntil(condition: () => unknown, timeout?: Duration): Promise<boolean>;
+
+  /**
+   * Takes one of `waiting` out of the inbox, or all of them, and returns whether there was any. To whoever has asked,
+   * it is rejected with this reason, even if a person has approved it meanwhile.
+   */
+  withdraw(question?: OpenQuestion, reason?: string): Promise<boolean>;
+
+  /**
    * Starts a child session, waits for it like `sleep`, and returns its output. If it fails or is canceled, this throws
    * a `TaskFailed` with the code `child_failed`.
    */
@@ -175,15 +209,15 @@ export interface Task<Input = Value> {
 
   /**
    * Puts a question about a value into the inbox, and waits like `sleep` until a person approves, edits or rejects it.
-   * Returns `undefined` if nobody does within `timeout`.
+   * Returns `undefined` if nobody does within `timeout`. `by` is the access role that the person must have.
    *
    * A saved decision holds only for this very prompt and value. If either has changed, the person is asked again.
    */
-  ask<T = null>(prompt: string, value?: T, options?: { name?: string }): Promise<Decision<Saved<T>>>;
+  ask<T = null>(prompt: string, value?: T, options?: { name?: string; by?: string }): Promise<Decision<Saved<T>>>;
   ask<T>(
     prompt: string,
     value: T,
-    options: { name?: string; timeout?: Duration },
+    options: { name?: string; by?: string; timeout?: Duration },
   ): Promise<Decision<Saved<T>> | undefined>;
 
   /**

@@ -6,6 +6,7 @@ import type { Awaited, Outcome } from "./generated/messages.js";
 import type { Kind } from "./journal.js";
 import type { Scope } from "./order.js";
 import { type Answer, thrower } from "./promises.js";
+import type { Strands } from "./strands.js";
 import type { PartOptions } from "./task.js";
 
 /** A promise while a large value is written. */
@@ -40,11 +41,11 @@ export class Waits {
     }
   }
 
-  async outcome(): Promise<Draft<Outcome>> {
+  async outcome(strands: Strands): Promise<Draft<Outcome>> {
     const renewal = [...this.pending].find(({ awaited }) => !awaited);
     if (renewal) return { renew_json: renewal.renew_json };
     const named = async ({ awaited, stored }: Wait) => ({ ...(await awaited), name: stored });
-    const waits = await Promise.all([...this.pending].map(named));
+    const waits = await Promise.all([...this.pending].filter(({ answer }) => !strands.isLocal(answer)).map(named));
     return { waits: { waits } };
   }
 }

@@ -367,8 +367,8 @@ class Client(Catalog):
         returns: type[Returned] | None = None,
         timeout: Duration | None = None,
     ) -> Returned:
-        """Sends the handler of a session a request of at most 1 MiB, and waits for its reply. A repetition with the same
-        `key` sends nothing, and gets the same reply, also after the session has ended.
+        """Sends the handler of a session a request of at most 1 MiB, and waits for its reply. A repetition with the
+        same `key` sends nothing, and gets the same reply, also after the session has ended.
 
         Raises `UpdateRefused` with the handler's reason, `AlreadyEnded` if the session ends without a reply, and
         `TimeoutError` after `timeout`, while the handler still gets the update. That does not interrupt the sending.

@@ -59,8 +59,8 @@ class Conversation:
         self.summary: str = opening.get("summary", "")
         """What takes the place of the exchanges that are trimmed."""
         self.summary_prompt: str | None = opening.get("summary_prompt")
-        """Set if this turn has trimmed the history. Assign a model's answer to `summary`, which until then has excerpts.
-        The adapters do that."""
+        """Set if this turn has trimmed the history. Assign a model's answer to `summary`, which until then has
+        excerpts. The adapters do that."""
         self._task, self._opening = task, opening
         self._state: dict[str, Any] = opening.get("state", {})
         self._saved = _texts(self._state)
@@ -201,7 +201,9 @@ def _updated(old: Any, new: Any) -> Any:
         old.clear()
         old.update(members)
     elif isinstance(old, list) and isinstance(new, list):
-        old[:] = [before if json.dumps(before, default=repr) == json.dumps(one) else one for before, one in _pairs(old, new)]
+        old[:] = [
+            before if json.dumps(before, default=repr) == json.dumps(one) else one for before, one in _pairs(old, new)
+        ]
     else:
         return new
     return old

@@ -129,6 +129,12 @@ class AlreadyEnded(Error):
     code = "already_ended"
 
 
+class UpdateRefused(Error):
+    """The handler of the session has refused the update. The detail is its reason."""
+
+    code = "update_refused"
+
+
 class NotFailed(Error):
     """Only a failed session can be retried."""
 

@@ -12,7 +12,7 @@ from typing import Any, Literal, ParamSpec, TypeVar
 from . import differences, script, wire
 from .chat import Chat
 from .durations import Duration
-from .failure import encode
+from .failure import TaskFailed, encode
 from .rehearsal import Rehearsal
 from .script import Child, Decide, Question, Script, Signal
 from .values import from_json
@@ -47,6 +47,9 @@ class HandlerRun:
     children: list[Child] = field(default_factory=list)
     text: str = ""
     """What it has written to its stream, with the answers of its models."""
+    replies: list[Any] = field(default_factory=list)
+    """To the updates that it has answered, in their order. A refusal is a `TaskFailed` with its reason."""
+    published: dict[str, Any] = field(default_factory=dict)
     elapsed: float = 0
     """The seconds that its waits have skipped."""
     _output: Any = None
@@ -64,6 +67,7 @@ async def arun_handler(
     input: object = None,
     *,
     signals: Iterable[Signal | tuple[str, object]] = (),
+    updates: Iterable[Signal | tuple[str, object]] = (),
     decisions: Iterable[Decide | Literal["approve", "reject"]] = (),
     children: Mapping[str, object] | None = None,
     conversation: Chat | None = None,
@@ -73,10 +77,10 @@ async def arun_handler(
 ) -> HandlerRun:
     """Runs a handler in this process, until it ends or waits for something that the script does not have.
 
-    `signals` and `decisions` are used in their order. `children` has, for each workflow or queue, the output, an
-    exception, or a function of the input. Time jumps to whatever is next, but not beyond `until`. What the handler
-    leaves of the script is an `AssertionError`. If it fails, there is no retry, and this raises `TaskFailed`. With
-    `conversation`, the task takes a turn in that.
+    `updates`, `signals` and `decisions` are used in this order, and each in their own. `children` has, for each
+    workflow or queue, the output, an exception, or a function of the input. Time jumps to whatever is next, but not
+    beyond `until`. What the handler leaves of the script is an `AssertionError`. If it fails, there is no retry, and
+    this raises `TaskFailed`. With `conversation`, the task takes a turn in that.
 
     Unless `replay_after_each_part` is false, the handler is replayed after each of its first 200 parts and waits, and
     at its end. That calls no part's function again. :class:`ReplayDiffers` is raised if a replay makes other calls,
@@ -84,7 +88,7 @@ async def arun_handler(
     """
     if not callable(handler):
         raise TypeError(f"expected a handler, which is a function that takes a task, got {handler!r:.200}")
-    world = Script(signals, decisions, children or {}, until)
+    world = Script([*script.as_signals(updates), *signals], decisions, children or {}, until)
     run, texts, session = HandlerRun(questions=world.questions, children=world.started), list[str](), uuid.uuid4().hex
     input_json, renewals = await encode(input, "the input"), 0
     while True:
@@ -94,11 +98,15 @@ async def arun_handler(
         if conversation:
             conversation._note(session, input_json, rehearsal.saved, outcome)
         run.parts += [await _saved_part(result) for result in rehearsal.saved if world.is_part(result)]
+        for note in [await _saved_part(result) for result in rehearsal.saved if result.part.kind == "published"]:
+            run.published[note.input] = note.output
         if not outcome.HasField("renew_json"):
             break
         input_json, renewals = outcome.renew_json, 0 if world.renew() else renewals + 1
         if renewals > _RENEWALS_MAX:
             raise AssertionError(f"the handler has started over {_RENEWALS_MAX} times without a wait")
+    for part in sorted((one for one in run.parts if one.kind in ("reply", "refusal")), key=lambda one: int(one.input)):
+        run.replies.append(part.output if part.kind == "reply" else TaskFailed(part.output, code="update_refused"))
     run.waiting = [script.describe(wait) for wait in outcome.waits.waits]
     run._output = await from_json(outcome.output_json or "null")
     run.text, run.elapsed = "".join(texts), world.now_ms / 1000

@@ -64,6 +64,10 @@ class Call:
     may_pass_unsaved: bool = False
     waits_alone: bool = False
     """Whether it is refused beside another such wait, unless the worker has `concurrent_waits`."""
+    is_passive: bool = False
+    is_local: bool = False
+    """As for a `Wait`."""
+    strand: object = None
     stored: str = ""
     stem: str = ""
     number: int = 1
@@ -190,6 +194,10 @@ class Journal:
     def has_inside(self, part: Call) -> bool:
         """Whether an earlier run has saved results inside a part that has not begun in this one."""
         return _inner_prefix(part) in self._scopes
+
+    def within(self, prefix: str) -> Iterable[Record]:
+        """The results under a prefix that no part has."""
+        return self._scopes.get(prefix, ())
 
     def has(self, name: str) -> bool:
         """Whether the first call of a name has a saved result, if the handler makes it `by_name`."""

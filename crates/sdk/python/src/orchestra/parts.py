@@ -10,11 +10,12 @@ from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial
 from typing import Any, NoReturn
 
-from . import branches, holding, kept, skipped, wire
+from . import branches, holding, kept, skipped, strands, wire
 from .failure import TaskFailed, build, describe, encode, failure, restore
 from .journal import Call, Journal, Record, Scope
 from .options import Part, Usage, usage_fields, with_retries
 from .processes import is_interrupt
+from .published import Publisher
 from .pump import Pump, Result, Send, Suspended
 from .values import is_unicode, small_json
 from .waits import Wait, racing
@@ -48,6 +49,8 @@ class Parts:
         self._pump = Pump(task, journal, send, what, timeout)
         self._scopes = {self._pump.root.branches: self._pump.root}
         self._cleanup = _CLEANUP_BRANCH
+        self._publisher = Publisher(self._pump)
+        self.strands, self.fail, self.wake = self._pump.strands, self._pump.fail, self._pump.wake
 
     async def handle(self, handler: Work) -> Result:
         """Runs the handler, and returns the fields of the task's outcome."""
@@ -109,6 +112,13 @@ class Parts:
         else:
             self._loop.call_soon_threadsafe(self._pump.refuse, refused)
         raise refused
+
+    def publish(self, name: str, text: str) -> None:
+        """Works in any thread."""
+        if self._is_at_home():
+            self._publisher.set(name, text)
+        else:
+            self._loop.call_soon_threadsafe(self._publisher.set, name, text)
 
     def run(self, part: Part, work: Work, data: tuple[Any, ...], returns: Any) -> Coroutine[Any, Any, Any]:
         """`data` is what the part is given. It tells apart the calls of different branches."""
@@ -218,7 +228,7 @@ class Parts:
 
     async def _answer(self, call: Call) -> None:
         task, waiting = asyncio.current_task(), call.scope.branches.waiting
-        call.answer = self._loop.create_future()
+        call.answer, call.strand = self._loop.create_future(), strands.current.get()
         self._pump.awaited[call] = None
         waiting.add(task)
         self._pump.wake()
@@ -308,7 +318,13 @@ class Parts:
         if wait.is_over_at_once and call.record is None and call.refusal is None and not self._pump.decided.done():
             return await asyncio.sleep(0)
         while True:
-            record = await self._admit(call) or await self._wait(call, wait)
+            self.strands.begin(call, wait)
+            try:
+                record = await self._admit(call) or await self._wait(call, wait)
+            except strands.Interrupted as interrupted:
+                return interrupted.result
+            finally:
+                self.strands.end(call)
             if record.saved.WhichOneof("result") == "elapsed":
                 if wait.event is not None:
                     raise wait.timed_out()
@@ -319,7 +335,7 @@ class Parts:
             call = self._call(wait.name, by_name=wait.by_name)
 
     async def _wait(self, call: Call, wait: Wait) -> Record:
-        call.waits_alone = wait.event in (None, "signal") and not racing.get()
+        call.waits_alone = wait.event in (None, "signal") and not (racing.get() or wait.is_local)
         await self._give_back(call, await self._awaited(call, wait))
         assert call.record is not None, "only its result lets a wait go on"
         return call.record

@@ -20,6 +20,7 @@ from typing import Any
 from . import branches, holding, skipped, wire
 from .failure import TaskFailed, describe, failure
 from .journal import FORMAT, Call, Journal, Record, Scope, ignored
+from .strands import Strands
 from .values import from_json
 
 _log = logging.getLogger("orchestra")
@@ -71,7 +72,10 @@ class Pump:
         """Results of this run that are neither saved nor delivered."""
         self.waits: dict[Call, Result] = {}
         """Calls that would give the task back, each with an outcome, or with a member of `waits` in one."""
-        self._usages: list[Result] = []
+        self.strands = Strands()
+        self._notes: list[Result] = []
+        """Results that nobody asks for. The first `_notes_sent` are being saved."""
+        self._notes_sent = 0
         self.is_over = self.is_closed = False
         self.decided: asyncio.Future[Result] = self._loop.create_future()
         """The outcome, once it no longer depends on the handler."""
@@ -129,7 +133,21 @@ class Pump:
     def save_usage(self, described: Result) -> None:
         """Saves the usage of a model that has no result to go with, as a result that nobody asks for."""
         self.journal.needs_format = True
-        self._usages.append({"name": f"#usage#/{uuid.uuid4().hex}", "output_json": "null", "part": described})
+        self._notes.append({"name": f"#usage#/{uuid.uuid4().hex}", "output_json": "null", "part": described})
+
+    def save_latest(self, note: Result) -> None:
+        """Saves a result that nobody asks for, in place of an unsent one with the same details."""
+        self.journal.needs_format = True
+        unsent = [one for one in self._notes[self._notes_sent :] if one["part"] != note["part"]]
+        self._notes[self._notes_sent :] = [*unsent, note]
+        self.wake()
+
+    def fail(self, error: BaseException) -> None:
+        """Fails the attempt for a branch that the handler does not await."""
+        if not (self.is_over or self.is_closed or self.decided.done()):
+            if not isinstance(error, TaskFailed) or error.__cause__:
+                _log.error("%s failed", self._what, exc_info=error)
+            self._decide(describe(error), Suspended(), list(self.awaited))
 
     def refuse(self, refused: TaskFailed) -> None:
         """Ends the task with a failure, whatever the handler does with it."""
@@ -154,7 +172,7 @@ class Pump:
             for call in self.root.held:
                 if call.answer is not None:
                     call.answer.cancel()
-        if self.awaited or self.running or self.finished or self._usages or self.root.branches.alive:
+        if self.awaited or self.running or self.finished or self._notes or self.root.branches.alive:
             self.wake()
             assert self._delivering is not None, "the run is not closed"
             await self.until(self._delivering, _SIBLINGS if has_failed else None)
@@ -228,6 +246,9 @@ class Pump:
         elif is_held_up:
             text = "%s cannot end or wait while these parts are running: %s"
             timer = self._loop.call_later(_SLOW, lambda: _log.warning(text, self._what, self._running_names()))
+        elif self.waits and not self.running:
+            text = "%s gets no update while it waits outside of parts, as for a lock or an event: use `task.wait_until`"
+            timer = self._loop.call_later(_SLOW, _log.warning, text, self._what)
         try:
             await self._changed.wait()
         finally:
@@ -236,6 +257,8 @@ class Pump:
 
     async def _step(self) -> bool:
         """Does the next thing that is due. Returns whether there was one."""
+        if self.strands.release():
+            return True
         for scope in list(self.active):
             if (due := self._replay(scope)) is not None:
                 await _hand_over(due, due.record.saved.output_json if due.record else "")
@@ -250,7 +273,7 @@ class Pump:
             await self._deliver_recorded()
         elif self.finished:
             await self._record()
-        elif self._usages:
+        elif self._notes:
             await self._save([])
         elif not self.is_over and self._is_quiet() and self._has_waits():
             await self._end_with_waits()
@@ -259,7 +282,7 @@ class Pump:
         return True
 
     def _has_waits(self) -> bool:
-        return any(call.is_awaited for call in self.waits)
+        return bool(self.waits) and self.strands.are_waiting(self.waits)
 
     def _is_quiet(self) -> bool:
         return not (self.running or self.active or self.finished or self._recorded)
@@ -273,7 +296,7 @@ class Pump:
                 continue
             expected = scope.next_expected()
             if scope.claims and (expected is None or scope.claims[0][0] < expected.position):
-                return self._take_claim(scope)
+                return None if self._is_update_early(scope) else self._take_claim(scope)
             if expected is None:
                 adopting = [call for call in scope.held if self.journal.adopt_passed_over(call)]
                 for call in adopting:
@@ -291,6 +314,14 @@ class Pump:
             else:
                 break
         return None
+
+    def _is_update_early(self, scope: Scope) -> bool:
+        """Whether the next saved result is an update that the handler is not ready for."""
+        if not scope.claims or not scope.claims[0][1].is_passive or self.is_over:
+            return False
+        expected = scope.next_expected()
+        is_next = expected is None or scope.claims[0][0] < expected.position
+        return is_next and not self.strands.may_receive(self.awaited)
 
     def _take_claim(self, scope: Scope) -> Call | None:
         call = scope.claims[0][1]
@@ -321,9 +352,13 @@ class Pump:
 
     async def _begin(self, scope: Scope) -> bool:
         """Lets the calls without a saved result begin, once the saved ones are through."""
-        if not scope.held or scope.claims or scope.next_expected() is not None:
+        if self._is_update_early(scope):
+            # Such a part has to run again before its strand comes to the wait in which the update has found it.
+            calls = [call for call in scope.held if call.may_have_run]
+        else:
+            calls = [] if scope.claims or scope.next_expected() is not None else list(scope.held)
+        if not calls:
             return False
-        calls = list(scope.held)
         self._check_objections(scope, calls)
         scope.has_rerun |= any(call.may_have_run for call in calls)
         if self.refuses_repeats:
@@ -390,7 +425,7 @@ class Pump:
             await asyncio.sleep(_SETTLE)
         waits = {call: wait for call, wait in self.waits.items() if call.is_awaited}
         renewal = next((wait for wait in waits.values() if "renew_json" in wait), None)
-        outcome = renewal or {"waits": {"waits": list(waits.values())}}
+        outcome = renewal or {"waits": {"waits": [wait for call, wait in waits.items() if not call.is_local]}}
         if not self._changed.is_set():
             await self._save(self._take_failures(self.root), before_wait="renew_json" not in outcome)
         # Otherwise a branch has done something meanwhile.
@@ -403,8 +438,8 @@ class Pump:
 
     async def _save(self, results: list[Result], before_wait: bool = False) -> None:
         # They stay listed until they are saved, so that the run does not end before.
-        usages = len(self._usages)
-        results = [*self._usages, *results]
+        self._notes_sent = len(self._notes)
+        results = [*self._notes, *results]
         if (results or before_wait) and self.journal.needs_format and not self.journal.has_format:
             self.journal.has_format = True
             results = [FORMAT, *results]
@@ -413,7 +448,8 @@ class Pump:
             if refused is not None:
                 raise TaskFailed(refused["message"], code=refused["code"], permanent=refused["permanent"])
             self.journal.count += len(results)
-            del self._usages[:usages]
+            del self._notes[: self._notes_sent]
+            self._notes_sent = 0
 
 
 async def _hand_over(call: Call, output_json: str) -> None:

@@ -14,6 +14,7 @@ from . import processes, wire
 from .durations import Duration, to_millis
 from .failure import TaskFailed, encode, failure, text_of
 from .pump import Result
+from .updates import SIGNAL_PREFIX
 from .values import from_json
 
 # A handler for which nothing but so many timers have happened in a row would probably go on for ever.
@@ -22,7 +23,7 @@ _TIMERS_MAX = 1000
 
 @dataclass(frozen=True)
 class Signal:
-    """A signal that is sent `at` a time since the start."""
+    """A signal or an update that is sent `at` a time since the start."""
 
     name: str
     payload: object = None
@@ -181,7 +182,15 @@ def describe(wait: wire.Awaited) -> str:
         return f"the child {_target(wait)!r}"
     if wait.HasField("question"):
         return f"a decision on {wait.question.prompt!r}"
+    if wait.signal.startswith(SIGNAL_PREFIX):
+        return f"the update {wait.signal.removeprefix(SIGNAL_PREFIX)!r}"
     return f"the signal {wait.signal!r}" if wait.signal else "a sleep"
+
+
+def as_signals(updates: Iterable[Signal | tuple[str, object]]) -> Iterable[Signal]:
+    """The signals that carry updates, whose ids are their numbers."""
+    for number, update in enumerate(map(_signal, updates), 1):
+        yield Signal(SIGNAL_PREFIX + update.name, {"id": str(number), "payload": update.payload}, at=update.at)
 
 
 def _signal(given: object) -> Signal:

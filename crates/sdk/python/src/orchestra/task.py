@@ -201,7 +201,7 @@ class Task:
 
     @_like_async
     def update(self, name: str, timeout: Duration | None = None) -> Coroutine[Any, Any, Update]:
-        """Waits for one update like :meth:`signal`. It is refused if the handler ends or starts over without a reply."""
+        """Waits for one update like :meth:`signal`. It is refused if the handler ends or renews without a reply."""
         return self._updates.receive(name, timeout)
 
     async def wait_until(self, condition: Callable[[], object], timeout: Duration | None = None) -> None:

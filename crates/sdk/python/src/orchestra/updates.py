@@ -20,6 +20,7 @@ from .waits import Decision, Wait, racing
 
 _T = TypeVar("_T")
 
+SIGNAL_PREFIX = "#update/"
 _NAME_BYTES_MAX = 64
 _REASON_BYTES_MAX = 4096
 _WITHDRAWN = "The user has withdrawn this request. Do not make the call again."
@@ -74,7 +75,7 @@ class Updates:
             return update
 
         options: dict[str, Any] = {"convert": take, "by_name": is_passive, "is_passive": is_passive}
-        return self._parts.suspend(Wait(f"update:{name}", timeout, "signal", f"#update/{name}", **options))
+        return self._parts.suspend(Wait(f"update:{name}", timeout, "signal", SIGNAL_PREFIX + name, **options))
 
     async def answer(self, update: Update, kind: str, value: object) -> None:
         if update.id not in self._unanswered:
@@ -83,7 +84,9 @@ class Updates:
         async def work() -> object:
             return value
 
-        await self._parts.run(ReservedPart(f"reply:{update.id}", kind=kind, input=update.id, by_name=True), work, (), Any)
+        await self._parts.run(
+            ReservedPart(f"reply:{update.id}", kind=kind, input=update.id, by_name=True), work, (), Any
+        )
         self._unanswered.pop(update.id, None)
 
     def register(self, name: str, function: Callable[[Any], Any], takes: Any) -> None:
@@ -147,7 +150,9 @@ class Updates:
 
     async def withdraw(self, question: OpenQuestion | None, reason: str) -> bool:
         if self._parts.is_in_part:
-            text = "a part cannot withdraw a question, because it does not run again: call `task.withdraw` in the handler"
+            text = (
+                "a part cannot withdraw a question, because it does not run again: call `task.withdraw` in the handler"
+            )
             raise TaskFailed(text, code="wait_in_part", permanent=True)
         asked, has_withdrawn = self._strands.questions, False
         for call in [call for call, wait in asked.items() if question is None or wait is question._wait]:

@@ -371,6 +371,7 @@ class Hello(Message):
     in_hand: list[str]
     large_values: bool
     batches: bool
+    version: str
 
 
 class Piece(Message):
@@ -454,6 +455,7 @@ class Welcome(Message):
     endpoints: list[str]
     large_values: bool
     batches: bool
+    versions: bool
 
 
 class Endpoints(Message):
@@ -570,6 +572,7 @@ class ChildCall(Message):
 class Question(Message):
     prompt: str
     value_json: str
+    role: str
 
 
 class TaskFailure(Message):

@@ -18,6 +18,8 @@ export interface DurableOptions {
   name?: string;
   /** How long a call of a tool waits for approval before it is denied; by default without limit. */
   approvalTimeout?: Duration;
+  /** The access role of those who may approve a call. */
+  approvalBy?: string;
 }
 
 type Settings = ToolLoopAgentSettings<Value, ToolSet, Value, Value>;
@@ -88,7 +90,8 @@ function recorded(given: Settings, run: Run, options: DurableOptions): Settings 
     ((broken) => run.part(`${broken.toolCall.toolName}:${broken.toolCall.toolCallId}:repair`, () => repair(broken)));
   return {
     ...settings,
-    ...(tools && durableTools(tools, toolApproval, refine, run, options.approvalTimeout)),
+    ...(tools &&
+      durableTools(tools, toolApproval, refine, run, { timeout: options.approvalTimeout, by: options.approvalBy })),
     prepareStep,
     repairToolCall,
     // They happen inside the part, so that no replay repeats their pauses.

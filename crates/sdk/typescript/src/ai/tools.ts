@@ -34,7 +34,7 @@ export function durableTools(
   policy: Policy,
   refine: Record<string, ((input: Value) => unknown) | undefined> | undefined,
   run: Run,
-  timeout?: Duration,
+  terms: { timeout?: Duration; by?: string },
 ): { tools: ToolSet; toolApproval: Approver } {
   /**
    * By tool and id, which several may share. The AI SDK decides about one call after the other, but executes them
@@ -79,7 +79,7 @@ export function durableTools(
     if (!request.prompt) return input;
     // A node tells a worker of decisions, but not of the questions that are still open.
     const prompt = name ? await run.part(`${name}:asked`, async () => request.prompt) : request.prompt;
-    const options = { name: run.unique(`${name ?? id}:approval`), timeout };
+    const options = { name: run.unique(`${name ?? id}:approval`), ...terms };
     const decided = await run.group.ask(prompt, await pack(shown), options);
     if (!decided) throw new ToolCallDenied("nobody has approved the call in time");
     if (!decided.approved) throw new ToolCallDenied(decided.reason || "a person has rejected the call");

@@ -983,6 +983,12 @@ export interface Hello {
   large_values: boolean;
   /** The worker understands `NodeBatch`. */
   batches: boolean;
+  /**
+   * The version of the worker's code, at most 128 bytes; empty for none. A session's tasks of a queue go only
+   * to the version that got the first of them. New sessions go to the version that was the last to appear, of
+   * those that are connected, and to workers without a version only if there is none.
+   */
+  version: string;
 }
 
 /**
@@ -1116,6 +1122,8 @@ export interface Welcome {
   large_values: boolean;
   /** The node understands `WorkerBatch`. */
   batches: boolean;
+  /** The node understands `Hello.version`. Otherwise a worker that has one must take no tasks from it. */
+  versions: boolean;
 }
 
 export interface Endpoints {
@@ -1200,7 +1208,10 @@ export interface SavedResult {
    * none.
    */
   failure_json: string;
-  /** What the part was, for budgets, service levels and people. Only for `Save`: no worker gets it back. */
+  /**
+   * What the part was, for budgets, service levels and people. A worker gets back only its `kind`, which is
+   * `model`, `tool`, or `signal` for a wait that a signal has ended.
+   */
   part?: Part | null;
 }
 
