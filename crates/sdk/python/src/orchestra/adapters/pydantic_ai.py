@@ -13,7 +13,7 @@ from typing import Any, cast
 from weakref import WeakKeyDictionary
 
 from pydantic import JsonValue
-from pydantic_ai import AgentRunResult, ApprovalRequired, ModelAPIError, RunContext, durable_exec, messages
+from pydantic_ai import Agent, AgentRunResult, ApprovalRequired, ModelAPIError, RunContext, durable_exec, messages
 from pydantic_ai.agent import EventStreamHandler
 from pydantic_ai.capabilities import WrapRunHandler, WrapToolExecuteHandler
 from pydantic_ai.durable_exec._model_error_codec import decode_model_error, encode_model_error
@@ -82,6 +82,14 @@ class OrchestraDurability(durable_exec.BaseDurabilityCapability[AgentDepsT]):
     @property
     def in_durable_context(self) -> bool:
         return current_task() is not None
+
+    @property
+    def _registered_models(self) -> dict[str, Model]:
+        """Also that of `agent.override(model=…)`. A part runs in its caller's context, and so finds it again."""
+        override = self.agent._override_model.get() if isinstance(self.agent, Agent) else None
+        if override is not None and isinstance(override.value, Model):
+            return {**super()._registered_models, "override": override.value}
+        return super()._registered_models
 
     def get_durable_operation_backend(self) -> durable_exec.DurableOperationBackend[Any]:
         return _Backend(self.name, self.default_model_id)
