@@ -5,6 +5,7 @@ The names of the parts, and the form of their results, are stored. `workers.prot
 
 from __future__ import annotations
 
+import contextlib
 import copy
 import json
 from collections.abc import Awaitable, Callable, Iterator, Mapping
@@ -62,9 +63,13 @@ class Conversation:
         """Set if this turn has trimmed the history. Assign a model's answer to `summary`, which until then has
         excerpts. The adapters do that."""
         self._task, self._opening = task, opening
+        self._has_ended = False
         self._state: dict[str, Any] = opening.get("state", {})
         self._saved = _texts(self._state)
-        self._runs: list[AgentRun] = []
+        # Each describes a run of an agent once the handler has ended.
+        self._runs: list[Callable[[], AgentRun | None]] = []
+        # Asks the model of such an agent.
+        self._summarize: Callable[[str], Awaitable[str]] | None = None
         # The scopes of the parts whose changes to the state are saved with them.
         self._watched: set[object] = set()
 
@@ -150,10 +155,16 @@ class Conversation:
         return await self._task._call_conversation(self._task.id, call)
 
     async def _end(self, output: object) -> None:
+        runs = [run for describe in self._runs if (run := describe())]
+        # Of several agents, the one whose answer the user gets.
+        runs = [run for run in runs if isinstance(output, str) and run.output == output] or runs
+        self._has_ended = True
+        if self.summary_prompt and self._summarize and self.summary == self._opening.get("summary"):
+            # The answer must not fail for this, and the excerpts are there.
+            with contextlib.suppress(Exception):
+                self.summary = await self._summarize(self.summary_prompt) or self.summary
         written, removed = self._changes()
         ending = {"prompt": self._task.input, "set": written, "remove": removed, "summary": self.summary}
-        # Of several agents, the one whose answer the user gets.
-        runs = [run for run in self._runs if isinstance(output, str) and run.output == output] or self._runs
 
         async def work() -> Any:
             return {**ending, **(runs[-1].fields if runs else {})}

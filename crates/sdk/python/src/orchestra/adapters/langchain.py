@@ -26,7 +26,7 @@ from langgraph.types import Command
 from ..durations import Duration
 from ..failure import TaskFailed
 from ..task import Task, current_task
-from . import _approvals, _calls, _changes, _objects
+from . import _approvals, _calls, _changes, _langchain_turns, _objects
 from .langgraph import _models, _nodes, _runs
 
 __all__ = ["OrchestraMiddleware", "invoke"]
@@ -126,9 +126,11 @@ async def _call_model(
         )
         raise TaskFailed(text, code="not_supported", permanent=True)
 
+    continued = _langchain_turns.with_history(task, request)
+
     async def answer() -> _calls.Answer:
         with _calls.setting(_tokens, _Tokens()):
-            response = await handler(request)
+            response = await handler(continued)
         message = next((one for one in response.result if isinstance(one, AIMessage)), AIMessage(""))
         calls = [_calls.ToolCall(call["id"] or "", call["name"], call["args"]) for call in message.tool_calls]
         saved = _objects.dump([response.result, response.structured_response])
@@ -140,7 +142,9 @@ async def _call_model(
 
     agent = config.get("metadata", {}).get("lc_agent_name")
     saved = await _calls.call_model(task, agent, _new_messages(request), answer, schema_of, by_name=by_name)
-    return ModelResponse(*_objects.load(saved))
+    answered: ModelResponse[Any] = ModelResponse(*_objects.load(saved))
+    _langchain_turns.note(task, request, answered.result)
+    return answered
 
 
 async def _call_tool(
@@ -154,6 +158,7 @@ async def _call_tool(
         with _nodes.in_part(saves_nodes=bool(requested.key)):
             return _objects.dump(await handler(request))
 
+    request = _langchain_turns.with_withdrawal(task, request)
     call = _calls.ToolCall(request.tool_call["id"] or "", request.tool_call["name"], request.tool_call["args"])
     requested = _calls.find(task, call)
     requested.is_taken = True

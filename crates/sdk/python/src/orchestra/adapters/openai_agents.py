@@ -29,7 +29,7 @@ from ..durations import Duration
 from ..failure import TaskFailed
 from ..options import Part, Usage
 from ..task import Task, current_task
-from . import _approvals, _calls, _changes, _objects
+from . import _approvals, _calls, _changes, _objects, _openai_turns
 from ._calls import wrap
 
 __all__ = ["OrchestraRunner", "decide"]
@@ -49,17 +49,22 @@ class OrchestraRunner(AgentRunner):
 
     A call that nobody has decided on within `approval_timeout` is rejected. Only people with the access role
     `approval_by` may decide.
+
+    In a conversation, `save_context` keeps what runs change in their `context` in `task.state["context"]`, and sets
+    those fields again before the next run.
     """
 
-    def __init__(self, *, approval_timeout: Duration | None = None, approval_by: str | None = None) -> None:
+    def __init__(self, *, approval_timeout: Duration | None = None, approval_by: str | None = None, save_context: bool = False) -> None:
         super().__init__()
+        self.save_context = save_context
         self.approval_timeout, self.approval_by = approval_timeout, approval_by
 
     async def run(self, starting_agent: Agent[Any], input: Any, **options: Any) -> RunResult:
         if (task := _calls.recording_task()) is None:
             return await super().run(starting_agent, input, **options)
         options = self._prepare(starting_agent, options)
-        token = _agent.set([starting_agent.name])
+        turn = self._begin_turn(task, starting_agent, input, options)
+        token, outer = _agent.set([starting_agent.name]), _openai_turns.current.set(turn)
         try:
             result = await super().run(starting_agent, input, **options)
             while result.interruptions and not task.in_part and not _is_tool.get():
@@ -68,16 +73,27 @@ class OrchestraRunner(AgentRunner):
                 result = await super().run(starting_agent, await _decide(task, result, self), **options)
         finally:
             _agent.reset(token)
+            _openai_turns.current.reset(outer)
+        if turn is not None:
+            turn.note(result, functools.partial(_with_notices, task))
+            turn.save_context()
         return result
 
     def run_streamed(self, starting_agent: Agent[Any], input: Any, **options: Any) -> RunResultStreaming:
-        if _calls.recording_task() is None:
+        if (task := _calls.recording_task()) is None:
             return super().run_streamed(starting_agent, input, **options)
-        token = _agent.set([starting_agent.name])
-        try:
-            return super().run_streamed(starting_agent, input, **self._prepare(starting_agent, options))
-        finally:
-            _agent.reset(token)
+        options = self._prepare(starting_agent, options)
+        turn = self._begin_turn(task, starting_agent, input, options)
+        with _calls.setting(_agent, [starting_agent.name]), _calls.setting(_openai_turns.current, turn):
+            result = super().run_streamed(starting_agent, input, **options)
+        if turn is not None:
+            turn.note(result, functools.partial(_with_notices, task))
+        return result
+
+    def _begin_turn(self, task: Task, agent: Agent[Any], input: Any, options: dict[str, Any]) -> _openai_turns.Turn | None:
+        """A run inside another, such as that of a guardrail, takes none."""
+        is_inner = _agent.get() is not None
+        return None if is_inner else _openai_turns.Turn.begin(task, self, agent, input, options, self.save_context)
 
     def _prepare(self, agent: Agent[Any], options: dict[str, Any]) -> dict[str, Any]:
         config = options.get("run_config") or {}
@@ -108,6 +124,7 @@ async def _decide(task: Task, result: RunResult | RunResultStreaming, runner: Ag
     if isinstance(runner, OrchestraRunner):
         terms = _approvals.Terms(runner.approval_timeout, by=runner.approval_by)
     state, items = result.to_state(), result.interruptions
+    vars(state)["orchestra_turn"] = vars(result).get("orchestra_turn")
     calls = [_calls.ToolCall(item.call_id or "", item.name or "", _parsed(item.arguments)) for item in items]
     for item, verdict in zip(items, await _approvals.review_all(task, calls, terms), strict=True):
         if verdict.refusal:
@@ -129,6 +146,8 @@ def _wrap_agent(agent: Agent[Any], seen: set[int]) -> Agent[Any]:
             tools: list[agents.Tool] = await get(context)
             if _calls.recording_task() is not None:
                 (_agent.get() or [""])[0] = agent.name
+                if (turn := _openai_turns.current.get()) is not None:
+                    tools = turn.with_withdrawal(tools)
                 for tool in tools:
                     _wrap_tool(tool)
             return tools
@@ -264,10 +283,11 @@ def _prefixed(notice: str, output: Any) -> Any:
 
 
 def _told(task: Task, args: tuple[Any, ...], options: dict[str, Any]) -> tuple[tuple[Any, ...], dict[str, Any]]:
-    """The arguments of a call of a model, with the notices in its input."""
-    if "input" in options:
-        return args, {**options, "input": _with_notices(task, options["input"])}
-    return (args[0], _with_notices(task, args[1]), *args[2:]), options
+    """The arguments of a call of a model, with the notices and the history of the conversation in its input."""
+    input = _with_notices(task, options["input"] if "input" in options else args[1])
+    if (turn := _openai_turns.current.get()) is not None:
+        input = turn.with_history(input)
+    return (args, {**options, "input": input}) if "input" in options else ((args[0], input, *args[2:]), options)
 
 
 def _session_method(name: str, method: _Function) -> _Function:

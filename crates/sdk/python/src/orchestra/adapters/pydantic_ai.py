@@ -26,13 +26,14 @@ from pydantic_ai.tools import (
     ToolDefinition,
     ToolDenied,
 )
+from pydantic_ai.toolsets import AbstractToolset, CombinedToolset
 
 from ..durations import Duration
 from ..failure import TaskFailed
 from ..options import Part
 from ..pump import Suspended
 from ..task import Task, current_task
-from . import _approvals, _calls, _changes, _pydantic_usage
+from . import _approvals, _calls, _changes, _pydantic_turns, _pydantic_usage, _turns
 
 __all__ = ["OrchestraDurability"]
 
@@ -42,6 +43,7 @@ _runs: WeakKeyDictionary[object, Counter[str]] = WeakKeyDictionary()
 _edits: WeakKeyDictionary[object, dict[tuple[str | None, str], dict[str, Any]]] = WeakKeyDictionary()
 # What the tool that is being run was asked for. The backend sees its arguments only after hooks have changed them.
 _request: ContextVar[_calls.Request | None] = ContextVar("orchestra_request", default=None)
+_is_in_run = ContextVar("orchestra_is_in_run", default=False)
 
 
 class OrchestraDurability(durable_exec.BaseDurabilityCapability[AgentDepsT]):
@@ -116,7 +118,20 @@ class OrchestraDurability(durable_exec.BaseDurabilityCapability[AgentDepsT]):
             return await handler()
         # Keeps calls that are only replayed out of the agent's traces and metrics.
         with durable_exec.replay_scope(), _pydantic_usage.saved_run():
-            return await super().wrap_run(ctx, handler=handler)
+            # A run inside another, such as that of a tool, takes no turn.
+            conversation = None if _is_in_run.get() else _turns.conversation_of(_task())
+            turn = conversation and _pydantic_turns.Turn(_task(), conversation, ctx)
+            with _calls.setting(_is_in_run, True), _calls.setting(_pydantic_turns.current, turn):
+                result = await super().wrap_run(ctx, handler=handler)
+        if turn is not None:
+            turn.note(result)
+        return result
+
+    def get_wrapper_toolset(self, toolset: AbstractToolset[AgentDepsT]) -> AbstractToolset[AgentDepsT] | None:
+        durable, conversation = super().get_wrapper_toolset(toolset), _turns.conversation_of(current_task())
+        if conversation is None or not conversation.waiting:
+            return durable
+        return CombinedToolset([durable or toolset, _pydantic_turns.withdrawal()])
 
     async def durable_sleep(self, seconds: float) -> None:
         await _task().sleep(seconds)
@@ -173,6 +188,8 @@ class OrchestraDurability(durable_exec.BaseDurabilityCapability[AgentDepsT]):
                 notice, content = _approvals.notice(edits.pop((ctx.run_id, part.tool_call_id))), part.content
                 items = content if isinstance(content, list) else [content]
                 part.content = notice + content if isinstance(content, str) else [notice, *items]
+        if (turn := _pydantic_turns.current.get()) is not None:
+            request_context.messages = turn.with_history(request_context.messages)
         return await super().before_model_request(ctx, request_context)
 
     def _model_stream_event_handler(self) -> EventStreamHandler[AgentDepsT]:
