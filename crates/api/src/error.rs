@@ -38,7 +38,7 @@ codes! {
     INVALID_START = "invalid_start", 422, "The fields that say when the session may begin contradict each other, or its id. The detail names them.";
     NUMBER_TOO_LONG = "number_too_long", 422, "An integer has more than 64 bits and would lose precision. The detail says where it is: put it in quotes.";
     NOT_SUPPORTED = "not_supported", 400, "The field or value is valid, but this version does not support it.";
-    UNSUPPORTED_PARAMETER = "unsupported_parameter", 400, "A parameter of an OpenAI-compatible request would have no effect. The detail names it: leave it out.";
+    UNSUPPORTED_PARAMETER = "unsupported_parameter", 400, "A parameter of an OpenAI-compatible request is not supported. The detail names it: leave it out.";
     CALL_REFUSED = "call_refused", 400, "No model accepts the OpenAI-compatible request. The body has the code of the failure, and the vendor's reason.";
     UNAUTHENTICATED = "unauthenticated", 401, "The request has no valid bearer token.";
     BUDGET_EXCEEDED = "budget_exceeded", 402, "The session of an OpenAI-compatible request has reached a limit, or its tenant the monthly budget. The detail names it.";

@@ -22,8 +22,8 @@ pub const CHAT: Endpoint<(), Object, Object> = Endpoint::new(Operation::CreateCh
             "Each call is a session. Accepted are `model`, `messages`, `max_tokens`, `max_completion_tokens`, \
              `temperature`, `reasoning_effort`, `top_p`, `stop`, `seed`, `presence_penalty`, `frequency_penalty`, \
              `tools`, `tool_choice`, `parallel_tool_calls`, `response_format`, `stream`, \
-             `stream_options.include_usage`, `user`, `safety_identifier`, `metadata` and `store`. A parameter that \
-             would have no effect is refused.",
+             `stream_options.include_usage`, `user`, `safety_identifier`, `metadata` and `store`. Others are \
+             not supported, and are refused unless they ask for what happens anyway.",
         )
         .idempotency_key()
         .response::<Object>(200, "The completion, or its chunks")

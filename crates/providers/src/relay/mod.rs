@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 pub use self::parse::{parse_chat, parse_texts};
 use crate::{CallError, Wire};
 
-/// The failure code of a request with a parameter that would have no effect.
+/// The failure code of a request with a parameter that is not supported.
 pub const UNSUPPORTED_PARAMETER: &str = "unsupported_parameter";
 
 /// What only a client's own request has. The client gets the answer as it is, also if that is empty or truncated, and
@@ -108,7 +108,7 @@ impl Parameter<'_> {
     }
 }
 
-/// A parameter that is wrong, or would have no effect.
+/// A parameter that is wrong, or is not supported.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{path}: {reason}")]
 pub struct InvalidParameter {
@@ -125,10 +125,10 @@ impl InvalidParameter {
         Self { path: path.to_owned(), reason: reason.into(), is_unsupported: false }
     }
 
-    /// A parameter that would have no effect.
+    /// A parameter that is not supported.
     #[must_use]
     pub fn unsupported(path: &str) -> Self {
-        let reason = "this parameter or value would have no effect here; leave it out".to_owned();
+        let reason = "this parameter or value is not supported here; leave it out".to_owned();
         Self { path: path.chars().take(128).collect(), reason, is_unsupported: true }
     }
 }
@@ -164,11 +164,12 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_and_parameters_without_effect_are_named() {
+    fn mistakes_and_unsupported_parameters_are_named() {
         let picture =
             json!({"type": "image_url", "image_url": {"url": "data:image/png;base64,YQ==", "detail": "low"}});
         for (more, path, is_unsupported) in [
             (json!({"n": 2}), "n", true),
+            (json!({"logprobs": true}), "logprobs", true),
             (json!({"logit_bias": {"1": 2}}), "logit_bias", true),
             (json!({"temprature": 1}), "temprature", true),
             (json!({"tools": [{"type": "custom"}]}), "tools[0].type", true),
@@ -194,6 +195,7 @@ mod tests {
         ] {
             let error = parse_chat(chat(more)).unwrap_err();
             assert_eq!((error.path.as_str(), error.is_unsupported), (path, is_unsupported), "{error}");
+            assert_eq!(error.reason.contains("is not supported"), is_unsupported, "{error}");
         }
         assert!(
             parse_chat(chat(json!({"n": 1, "logprobs": false, "logit_bias": {}, "audio": null}))).is_ok()

@@ -84,7 +84,7 @@ impl Parameters {
 ///
 /// # Errors
 ///
-/// A parameter is wrong, or would have no effect.
+/// A parameter is wrong, or is not supported.
 pub fn parse_chat(body: Value) -> Result<Request, InvalidParameter> {
     let mut body = Parameters::of("", body)?;
     let mut relay = Relay {
@@ -133,7 +133,7 @@ pub fn parse_chat(body: Value) -> Result<Request, InvalidParameter> {
 ///
 /// # Errors
 ///
-/// A parameter is wrong, or would have no effect.
+/// A parameter is wrong, or is not supported.
 pub fn parse_texts(body: Value) -> Result<Vec<String>, InvalidParameter> {
     let mut body = Parameters::of("", body)?;
     let first = body.fields.get("input").and_then(|input| input.get(0));
