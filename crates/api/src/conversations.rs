@@ -41,7 +41,7 @@ pub const DELETE: Endpoint<(), (), Done> = Endpoint::new(Operation::DeleteConver
     doc.summary("Delete a conversation; its sessions remain").path("name", name_schema());
 });
 
-fn name_schema() -> Schema {
+pub(crate) fn name_schema() -> Schema {
     json_schema!({"type": "string", "pattern": r"^[^/\s]{1,100}$"})
 }
 

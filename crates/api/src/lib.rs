@@ -41,6 +41,7 @@ pub mod operations;
 pub mod queues;
 pub mod router;
 pub mod schedules;
+pub mod session_tokens;
 pub mod sessions;
 pub mod sizes;
 pub mod sla;

@@ -37,6 +37,7 @@ const RESOURCES: &[(&str, &[&dyn Describe])] = &[
     ("Budgets of tenants", budgets::ENDPOINTS),
     ("Quotas and status of tenants", tenants::ENDPOINTS),
     ("Tokens", crate::tokens::ENDPOINTS),
+    ("Tokens for pages", crate::session_tokens::ENDPOINTS),
     ("Cache", cache::ENDPOINTS),
     ("Tests", crate::clock::ENDPOINTS),
     ("Service levels", sla::ENDPOINTS),

@@ -20,7 +20,10 @@ pub const fn carries_value(operation: Operation) -> bool {
     matches!(operation, StartSession | StartSessions | SignalSession | ApproveStep)
         || matches!(
             operation,
-            Operation::CreateChatCompletion | Operation::CreateEmbeddings | Operation::ServeMcp
+            Operation::CreateChatCompletion
+                | Operation::CreateEmbeddings
+                | Operation::ServeMcp
+                | Operation::ImportDocument
         )
 }
 

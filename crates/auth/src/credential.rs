@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use aws_lc_rs::digest::SHA256;
+use futures_util::future::BoxFuture;
 use ids::Timestamp;
 
 use crate::Principal;
@@ -52,4 +53,13 @@ pub trait TokenStore: Send + Sync {
     ///
     /// It must not wait: it is called for requests, and once a second for each stream.
     fn find(&self, digest: &Digest) -> Option<Credential>;
+
+    /// The digest of the token with an id, which is the first eight bytes of it.
+    fn digest_of(&self, id: u64) -> Option<Digest>;
+
+    /// The public half of a [`SigningKey`](crate::SigningKey), by an id of the same kind, while it is valid.
+    fn public_key(&self, id: u64) -> Option<Digest>;
+
+    /// Waits until the store has all that was acknowledged before. Returns whether it has.
+    fn catch_up(&self) -> BoxFuture<'_, bool>;
 }

@@ -22,7 +22,7 @@ impl Directory {
         let Identity { tenant, subject, credential, roles } = identity;
         let regions = self.regions.get(&tenant).cloned().unwrap_or_default();
         let grant = self.roles.grant(&roles);
-        Arc::new(Principal { tenant, regions, subject, credential, roles, grant })
+        Arc::new(Principal { tenant, regions, subject, credential, roles, grant, scope: None })
     }
 
     /// Whether a role has a right that concerns all tenants.

@@ -1,13 +1,15 @@
-//! A clock that tests set, and a node's credentials with one issuer.
+//! A clock that tests set, a node's credentials with one issuer, and a store of tokens.
 
-use std::{cell::Cell, collections::BTreeMap, time::Duration};
+use std::{cell::Cell, collections::BTreeMap, sync::Arc, time::Duration};
 
+use futures_util::future::BoxFuture;
 use ids::Timestamp;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use crate::{
-    Authenticated, Certificates, ClaimRules, Directory, IssuerOptions, KeySource, Options, Presented,
-    SignatureAlgorithm, Tenancy, Tokens,
+    Authenticated, CLUSTER_ADMIN, Certificates, ClaimRules, Credential, Digest, Directory, Identity,
+    IssuerOptions, KeySource, Options, Presented, SignatureAlgorithm, Tenancy, TokenStore, Tokens, digest,
 };
 
 /// In seconds since 1970.
@@ -74,4 +76,55 @@ pub(crate) async fn bearer(tokens: &Tokens, token: &str) -> Result<Authenticated
 /// The reason for which a bearer token is refused, or `accepted`.
 pub(crate) async fn verdict(tokens: &Tokens, token: &str) -> &'static str {
     bearer(tokens, token).await.err().unwrap_or("accepted")
+}
+
+/// A token of an administrator. It expires at a time in seconds.
+pub(crate) fn entry(token: &str, expires: Option<u64>) -> BTreeMap<Digest, Credential> {
+    let principal = Directory::default().principal(Identity {
+        tenant: "shop".to_owned(),
+        subject: "billing".into(),
+        credential: "static:BILLING".into(),
+        roles: Arc::new([CLUSTER_ADMIN.to_owned()]),
+    });
+    let expires = expires.map(|seconds| Timestamp::from_millis(seconds * 1_000));
+    BTreeMap::from([(digest(token), Credential { principal, expires })])
+}
+
+#[derive(Default)]
+pub(crate) struct Store {
+    pub(crate) tokens: Mutex<BTreeMap<Digest, Credential>>,
+    pub(crate) keys: Mutex<Vec<Digest>>,
+    /// The keys that it gets when it catches up.
+    pub(crate) unapplied_keys: Mutex<Vec<Digest>>,
+}
+
+impl Store {
+    pub(crate) fn attach(tokens: &Tokens) -> Arc<Self> {
+        let store = Arc::new(Self::default());
+        store.serve(tokens);
+        store
+    }
+
+    pub(crate) fn serve(self: &Arc<Self>, tokens: &Tokens) {
+        tokens.set_store(Arc::<Self>::downgrade(self));
+    }
+}
+
+impl TokenStore for Store {
+    fn find(&self, digest: &Digest) -> Option<Credential> {
+        self.tokens.lock().get(digest).cloned()
+    }
+
+    fn digest_of(&self, id: u64) -> Option<Digest> {
+        self.tokens.lock().keys().copied().find(|digest| digest.starts_with(&id.to_be_bytes()))
+    }
+
+    fn public_key(&self, id: u64) -> Option<Digest> {
+        self.keys.lock().iter().copied().find(|key| key.starts_with(&id.to_be_bytes()))
+    }
+
+    fn catch_up(&self) -> BoxFuture<'_, bool> {
+        self.keys.lock().append(&mut self.unapplied_keys.lock());
+        Box::pin(std::future::ready(true))
+    }
 }

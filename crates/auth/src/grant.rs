@@ -33,6 +33,13 @@ impl Grant {
         Self { queues: with(Right::QueuesWork), start_queues: with(Right::SessionsStart), ..self }
     }
 
+    /// Only those of these rights that it has. It serves no queue, and starts tasks where it did.
+    pub(crate) fn within(&self, rights: impl IntoIterator<Item = Right>) -> Self {
+        let start_queues =
+            if self.has(Right::WorkflowsApply) { vec!["*".to_owned()] } else { self.start_queues.clone() };
+        Self { rights: self.rights & Self::of(rights).rights, queues: Vec::new(), start_queues }
+    }
+
     /// Adds all that another one allows.
     pub(crate) fn add(&mut self, other: &Self) {
         self.rights |= other.rights;

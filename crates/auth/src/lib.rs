@@ -15,6 +15,7 @@ mod jwt;
 mod principal;
 mod rate;
 mod roles;
+mod scope;
 mod tokens;
 
 pub use api::Right;
@@ -27,4 +28,5 @@ pub use jwt::{ClaimRules, IssuerOptions, KeySource, SecretReader, SignatureAlgor
 pub use principal::Principal;
 pub use rate::{BucketStates, RateLimits, Rates};
 pub use roles::{CLUSTER_ADMIN, LEGACY, Roles, token_roles};
-pub use tokens::{Authenticated, Options, Presented, Tokens, authorization};
+pub use scope::{Scope, Target};
+pub use tokens::{Authenticated, Options, Presented, SigningKey, Tokens, authorization};

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use api::{ApiError, Result, Right, error};
 
-use crate::{CLUSTER_ADMIN, Grant};
+use crate::{CLUSTER_ADMIN, Grant, Scope};
 
 /// The authenticated sender of a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -21,6 +21,8 @@ pub struct Principal {
     pub roles: Arc<[String]>,
     /// What its roles allow.
     pub grant: Grant,
+    /// What else confines it, if it has presented the token for a session or a conversation.
+    pub scope: Option<Arc<Scope>>,
 }
 
 impl Principal {
@@ -34,6 +36,7 @@ impl Principal {
             credential: "none".into(),
             roles: Arc::new([CLUSTER_ADMIN.to_owned()]),
             grant: Grant::of(Right::ALL.iter().copied()),
+            scope: None,
         }
     }
 

@@ -1,16 +1,20 @@
 //! Finds the principal of a request, whatever its credential: a static token, a stored one, a JWT or a certificate.
 
+mod session;
+
 use std::{
     collections::BTreeMap,
     net::IpAddr,
     sync::{Arc, OnceLock, Weak},
 };
 
-use api::{ApiError, Right, headers::CERTIFICATE_SCHEME};
+use api::{ApiError, Right, headers::CERTIFICATE_SCHEME, session_tokens};
 use http::{HeaderMap, header};
 use ids::Timestamp;
 use parking_lot::RwLock;
 
+use self::session::Signed;
+pub use self::session::SigningKey;
 use crate::{
     Certificate, Certificates, Credential, Digest, Directory, Identity, IssuerOptions, Principal, TokenStore,
     digest,
@@ -61,6 +65,8 @@ enum Basis {
     Lasting,
     Token(Digest),
     Jwt(Verified),
+    /// It is the token for a session or a conversation.
+    Signed(Arc<Signed>),
 }
 
 impl Authenticated {
@@ -169,6 +175,10 @@ impl Tokens {
     async fn examine(&self, presented: Presented<'_>) -> Result<Authenticated, Failure> {
         let Shared { anybody, certificates, issuers, .. } = &*self.0;
         let lasting = |principal| Authenticated { principal, basis: Basis::Lasting };
+        // Also without credentials: pages of other sites pass the checks of origin with such a token.
+        if let Some(token) = presented.authorization.and_then(session_tokens::in_header) {
+            return Box::pin(self.verify_signed(token, presented)).await;
+        }
         if let Some(anybody) = anybody {
             return Ok(lasting(Arc::clone(anybody)));
         }
@@ -216,10 +226,15 @@ impl Tokens {
     /// Whether the credential of an earlier request is neither expired, revoked nor replaced.
     #[must_use]
     pub fn is_valid(&self, earlier: &Authenticated) -> bool {
-        match &earlier.basis {
+        self.holds(&earlier.basis)
+    }
+
+    fn holds(&self, basis: &Basis) -> bool {
+        match basis {
             Basis::Lasting => true,
             Basis::Token(digest) => self.find(digest).is_some_and(|found| self.unexpired(found).is_ok()),
             Basis::Jwt(verified) => verified.is_valid((self.0.clock)()),
+            Basis::Signed(signed) => self.is_still_signed(signed),
         }
     }
 
@@ -247,7 +262,7 @@ impl Tokens {
     }
 
     fn find(&self, digest: &Digest) -> Option<Credential> {
-        self.configured(digest).or_else(|| self.0.store.get()?.upgrade()?.find(digest))
+        self.configured(digest).or_else(|| self.store()?.find(digest))
     }
 
     fn unexpired(&self, Credential { principal, expires }: Credential) -> Result<Arc<Principal>, Failure> {
@@ -278,24 +293,8 @@ fn after_scheme<'a>(authorization: &'a str, scheme: &str) -> Option<&'a str> {
 
 #[cfg(test)]
 mod tests {
-    use parking_lot::Mutex;
-
     use super::*;
-    use crate::{
-        CLUSTER_ADMIN,
-        fixture::{START, bearer, options, presented, set_clock, verdict},
-    };
-
-    fn entry(token: &str, expires: Option<u64>) -> BTreeMap<Digest, Credential> {
-        let principal = Directory::default().principal(Identity {
-            tenant: "shop".to_owned(),
-            subject: "billing".into(),
-            credential: "static:BILLING".into(),
-            roles: Arc::new([CLUSTER_ADMIN.to_owned()]),
-        });
-        let expires = expires.map(|seconds| Timestamp::from_millis(seconds * 1_000));
-        BTreeMap::from([(digest(token), Credential { principal, expires })])
-    }
+    use crate::fixture::{START, Store, bearer, entry, options, presented, set_clock, verdict};
 
     #[tokio::test]
     async fn a_replaced_token_is_accepted_only_from_other_clusters_and_until_it_expires() {
@@ -318,23 +317,14 @@ mod tests {
         assert_eq!(of_clusters(), [false; 3]);
     }
 
-    struct Store(Mutex<BTreeMap<Digest, Credential>>);
-
-    impl TokenStore for Store {
-        fn find(&self, digest: &Digest) -> Option<Credential> {
-            self.0.lock().get(digest).cloned()
-        }
-    }
-
     #[tokio::test]
     async fn a_stored_token_lasts_until_it_is_revoked() {
         let tokens = Tokens::new(Options { tokens: entry("static", None), ..options() }).unwrap();
-        let store = Arc::new(Store(Mutex::new(entry("stored", None))));
-        let weak: Weak<Store> = Arc::downgrade(&store);
-        tokens.set_store(weak);
+        let store = Store::attach(&tokens);
+        *store.tokens.lock() = entry("stored", None);
         let stream = bearer(&tokens, "stored").await.unwrap();
         assert!(tokens.is_valid(&stream));
-        store.0.lock().clear();
+        store.tokens.lock().clear();
         assert!(!tokens.is_valid(&stream));
         assert_eq!(verdict(&tokens, "stored").await, "unknown_token");
     }

@@ -13,6 +13,7 @@ pub mod inbox;
 mod json;
 pub mod listeners;
 pub mod origin;
+pub mod pages;
 pub mod problem;
 mod proxies;
 pub mod responses;

@@ -16,13 +16,14 @@ use axum::{
     body::HttpBody as _,
     extract::{ConnectInfo, Request, State},
     http::{HeaderMap, HeaderValue, Method, header},
-    middleware::Next,
+    middleware::{Next, from_fn_with_state},
     response::{IntoResponse as _, Response},
 };
 
 use crate::{
     accept::Endpoints,
     cors::Cors,
+    pages,
     proxies::{FORWARDED_FOR, Proxies},
 };
 
@@ -68,10 +69,11 @@ impl Edge {
 
     /// Answers preflights before any other layer of `routes`, and lets the accepted pages read responses.
     pub fn with_cors<S: Clone + Send + Sync + 'static>(&self, routes: Router<S>) -> Router<S> {
-        match &self.cors {
+        let routes = match &self.cors {
             Some(cors) => routes.layer(cors.layer()),
             None => routes,
-        }
+        };
+        routes.layer(from_fn_with_state(self.cors.clone(), pages::open))
     }
 
     /// The client of a request that has arrived from `peer`, which may be a trusted proxy.
@@ -154,7 +156,9 @@ impl Edge {
             Err(ApiError::new(error::FORBIDDEN, detail))
         };
         if let Some(origin) = text(headers, header::ORIGIN) {
-            if self.cors.as_ref().is_some_and(|cors| cors.allows(&origin, request.method())) {
+            if self.cors.as_ref().is_some_and(|cors| cors.allows(&origin, request.method()))
+                || pages::is_open(request)
+            {
                 return Ok(());
             }
             let of = origin.split_once("://").map(|(_, authority)| authority);
@@ -310,6 +314,22 @@ mod tests {
             refused(get.header("sec-fetch-mode", "navigate"), "")
         };
         assert_eq!((link("/"), link("/v1/sessions")), (None, Some(403)));
+    }
+
+    #[test]
+    fn the_token_for_a_session_admits_a_foreign_page_only_to_its_own_operations_and_hosts() {
+        let post = |host: &str, path: &str, token: &str| {
+            let request = Request::post(path).header("host", host).header("origin", "https://shop.example");
+            let request = request.header("sec-fetch-site", "cross-site").header("authorization", token);
+            refused(request.header("content-type", "application/json"), "{}")
+        };
+        let (signal, token) = ("/v1/sessions/s/signal", "Bearer orc_session_a.b");
+        assert_eq!(post("localhost", signal, token), None);
+        assert_eq!(post("localhost", signal, "Bearer orc_1234"), Some(403));
+        assert_eq!(post("shop.example", signal, token), Some(403));
+        for path in ["/v1/sessions", "/v1/sessions/s/token", "/v1/cluster/init", "/mcp"] {
+            assert_eq!(post("localhost", path, token), Some(403), "{path}");
+        }
     }
 
     #[test]

@@ -14,6 +14,7 @@ pub mod grpc;
 pub mod http;
 mod pipeline;
 mod rights;
+mod scope;
 mod state;
 mod token_store;
 

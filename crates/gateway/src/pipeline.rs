@@ -12,7 +12,7 @@ use ids::{SessionId, TraceContext};
 use machine::Revision;
 use tokio::time::Instant;
 
-use crate::{decoding::Account, state::Gateway};
+use crate::{decoding::Account, scope, state::Gateway};
 
 /// The session that a request is about, and the trace context given when it was started.
 #[derive(Debug, Clone, Copy)]
@@ -130,6 +130,9 @@ impl Admission {
                 failure.refusal()
             })?;
             let principal = Arc::clone(&caller.principal);
+            if let Some(scope) = &principal.scope {
+                scope::check(scope, self.operation, request.uri().path())?;
+            }
             if let Some(right) = self.right {
                 principal.require(right)?;
             }
@@ -141,6 +144,12 @@ impl Admission {
             let is_of_tenant = is_regional || self.right == Some(Right::TokensWrite);
             if let Some(operation) = self.operation.filter(|_| is_of_tenant) {
                 gateway.quotas.check_status(&principal.tenant, operation)?;
+            }
+            if matches!(
+                self.operation,
+                Some(Operation::CreateSessionToken | Operation::CreateConversationToken)
+            ) {
+                request.extensions_mut().insert(caller.clone());
             }
             request.extensions_mut().insert(principal);
         }

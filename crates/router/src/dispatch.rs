@@ -73,8 +73,10 @@ async fn within_scope(
     named: Option<&Arc<Region>>,
     request: &Outgoing,
 ) -> Result<Response, ApiError> {
-    use Operation::{CreateChatCompletion, ServeMcp, SetSchedule, StartSession};
-    if [StartSession, SetSchedule, CreateChatCompletion, ServeMcp].contains(&request.plan().operation) {
+    use Operation::{CreateChatCompletion, SendMessage, ServeMcp, SetSchedule, StartSession};
+    if [StartSession, SendMessage, SetSchedule, CreateChatCompletion, ServeMcp]
+        .contains(&request.plan().operation)
+    {
         changes::learn_regions(router, caller).await;
     }
     let before = caller.regions();

@@ -338,7 +338,10 @@ fn unknown(cause: &str) -> ApiError {
 }
 
 fn remove_own(headers: &mut HeaderMap) {
+    // Only nodes check the token that has let this page in. One of release 0.4 cannot, and has to refuse the page.
+    let origin = headers.get(header::ORIGIN).filter(|_| edge::pages::has_session_token(headers)).cloned();
     OF_CONNECTION.iter().chain(&OF_ROUTER).for_each(|name| drop(headers.remove(name)));
+    headers.extend(origin.map(|origin| (header::ORIGIN, origin)));
 }
 
 /// The response for the client, which names the region.
@@ -370,6 +373,16 @@ mod tests {
         assert!(headers::is_router_key(text) && text.ends_with("~s2.0000000b"), "{text}");
         assert_eq!(start.own_key(&region, 0).unwrap(), key, "a repetition keeps it");
         assert_eq!(outgoing(Request::post("/v1/sessions").header(KEY_HEADER, "k")).own_key(&region, 0), None);
+    }
+
+    #[test]
+    fn a_node_sees_the_origin_of_a_page_that_only_a_sessions_token_has_let_in() {
+        for (token, is_kept) in [("Bearer orc_session_a.b", true), ("Bearer orc_1234", false)] {
+            let request = Request::get("/v1/sessions/ses_1/stream").header("origin", "https://shop.example");
+            let parts = request.header("authorization", token).body(()).unwrap().into_parts().0;
+            let sent = Outgoing::from_http(parts, Bytes::new()).unwrap();
+            assert_eq!(sent.headers.contains_key(header::ORIGIN), is_kept);
+        }
     }
 
     #[test]

@@ -9,6 +9,7 @@ use std::{sync::Arc, time::Duration};
 use api::{
     Operation,
     error::{self, ApiError},
+    session_tokens,
 };
 use axum::{http::Method, response::Response};
 use futures_util::future::try_join_all;
@@ -74,6 +75,13 @@ async fn locate<'a>(
     operation: Operation,
     path: &str,
 ) -> Result<&'a Arc<Region>, ApiError> {
+    // The token for a conversation is known only in the region that made it, and may not ask for its name.
+    let authorization = caller.authorization.as_ref().and_then(|value| value.to_str().ok());
+    if operation == Operation::CreateConversationToken
+        || authorization.and_then(session_tokens::in_header).is_some()
+    {
+        return Ok(router.scope(caller).home());
+    }
     let key = (caller.id, path.to_owned());
     let remembered = router.names.get(&key).filter(|(_, until)| Instant::now() < *until);
     if let Some((number, _)) = remembered.filter(|(number, _)| router.scope(caller).contains(*number)) {

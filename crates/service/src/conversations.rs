@@ -132,7 +132,7 @@ fn name_of(tenant: &str, conversation: &str) -> Name {
 }
 
 /// Checks the name of a conversation, which is part of a URL and of the key of a lock.
-pub(crate) fn check_name(name: &str) -> std::result::Result<(), String> {
+pub fn check_name(name: &str) -> std::result::Result<(), String> {
     let bytes_max = limits::CONVERSATION_NAME_BYTES_MAX;
     let is_allowed = |char: char| char != '/' && !char.is_whitespace() && !char.is_control();
     // Clients take `.` and `..` in a URL for directories.

@@ -63,7 +63,7 @@ pub use budgets::{Budgets, Tenants};
 pub use cache::{Cache, CacheCounts, SharedAnswers};
 pub use cache_encryption::EncryptedStore;
 pub use cluster::Cluster;
-pub use conversations::Conversations;
+pub use conversations::{Conversations, check_name as check_conversation_name};
 pub use machine::{Quota, QuotaLimits};
 pub use names::Names;
 pub use questions::answer_names;

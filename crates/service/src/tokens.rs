@@ -1,12 +1,15 @@
 //! The tokens in shard 0. Who may create or revoke which one is decided before they get here.
+//!
+//! The public keys of the tokens for sessions are rows of the same kind, so they reach all nodes and regions the same
+//! way. Such a row has the key in place of a digest, and no roles, which no client can ask for.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use api::{ApiError, Result, error};
+use api::{ApiError, Result, error, session_tokens::TTL_MS_MAX};
 use consensus::Group;
 use ids::{Digest, ShardId};
 use machine::{
-    Command, TOKENS_PER_TENANT_MAX, Token, TokenId, TokenRow, TokenUpdate, read_token, read_tokens,
+    Command, Feature, TOKENS_PER_TENANT_MAX, Token, TokenId, TokenRow, TokenUpdate, read_token, read_tokens,
 };
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -15,6 +18,12 @@ use crate::{errors, shards::Shards, world};
 
 /// Interval at which the first uses of the day are recorded.
 const USES_INTERVAL: Duration = Duration::from_secs(2);
+/// How long a key is valid, in milliseconds. A node signs with it until a token would outlast it.
+const KEY_LIFE_MS: u64 = 3 * TTL_MS_MAX;
+
+fn is_key(row: &TokenRow) -> bool {
+    row.token.roles.is_empty() && row.token.tenant.is_empty()
+}
 
 /// Creates, finds, lists and revokes tokens.
 #[derive(Debug)]
@@ -50,6 +59,45 @@ impl StoredTokens {
         Some(row.token)
     }
 
+    /// The digest of a token, as far as this node knows.
+    pub fn digest_of(&self, id: TokenId) -> Option<Digest> {
+        Some(read_token(&self.catalog().ok()?.latest(), id)?.token.digest)
+    }
+
+    /// The row of a public key that is valid, as far as this node knows.
+    pub fn key(&self, id: TokenId) -> Option<Token> {
+        let row = read_token(&self.catalog().ok()?.latest(), id)?;
+        (is_key(&row) && row.ended_at(self.shards.node().clock().wall()).is_none()).then_some(row.token)
+    }
+
+    /// Stores a public key of this node, for all nodes and regions.
+    ///
+    /// # Errors
+    ///
+    /// Nodes of the previous release may be among them, or nothing can be committed.
+    pub async fn add_key(&self, public: Digest) -> Result<()> {
+        let level = Feature::SessionTokens.level();
+        self.shards.check_level(self.catalog()?, level, "the token for a session needs").await?;
+        let key = Token {
+            digest: public,
+            name: "key of the tokens for sessions".to_owned(),
+            tenant: String::new(),
+            subject: String::new(),
+            roles: Vec::new(),
+            expires_at: Some(self.shards.node().clock().wall().plus_millis(KEY_LIFE_MS)),
+        };
+        self.create(key, String::new()).await.map(drop)
+    }
+
+    /// Waits until this node has everything that was acknowledged before.
+    ///
+    /// # Errors
+    ///
+    /// Shard 0 cannot be read.
+    pub async fn catch_up(&self) -> Result<()> {
+        self.shards.read(self.catalog()?).await
+    }
+
     /// A token, with everything that was acknowledged before.
     ///
     /// # Errors
@@ -75,6 +123,7 @@ impl StoredTokens {
         let view = catalog.latest();
         let mut rows = read_tokens(&view, tenant);
         view.check().map_err(errors::storage)?;
+        rows.retain(|row| !is_key(row));
         rows.sort_by(|a, b| a.token.tenant.cmp(&b.token.tenant).then(a.created_at.cmp(&b.created_at)));
         Ok(rows)
     }

@@ -1,10 +1,12 @@
 //! Agent memory: namespaces of records that outlive sessions.
 
+mod documents;
 mod namespaces;
 mod preset;
 mod records;
 
 pub use self::{
+    documents::{DOCUMENT_BYTES_MAX, DOCUMENT_NAME_BYTES_MAX, Document, DocumentFormat, ImportedDocument},
     namespaces::{
         Copied, CopyBody, MemoryUsage, NamespaceInfo, NamespacePage, NamespacesQuery, Period, Settings,
         Usage, UsageQuery, VerifiedMemory,
@@ -58,6 +60,19 @@ pub const WRITE: Endpoint<(), WriteBody, WrittenRecords> = Endpoint::new(Operati
     doc.summary("Write records, all or none; creates the namespace if necessary")
         .path("namespace", name::schema());
 });
+
+/// Imports a document.
+pub const IMPORT_DOCUMENT: Endpoint<(), Document, ImportedDocument> = Endpoint::new(
+    Operation::ImportDocument,
+    |doc| {
+        doc.summary("Split a text into records, which replace those of the same document")
+            .description(
+                "It creates the namespace if necessary. Until it is done, a search can find pieces of both texts. \
+                 After a failure, repeat it.",
+            )
+            .path("namespace", name::schema());
+    },
+);
 
 /// Gets a record.
 pub const GET_RECORD: Endpoint<KeyQuery, (), Record> = Endpoint::new(Operation::GetRecord, |doc| {
@@ -116,6 +131,7 @@ pub(crate) const ENDPOINTS: &[&dyn Describe] = &[
     &DELETE,
     &LIST_RECORDS,
     &WRITE,
+    &IMPORT_DOCUMENT,
     &GET_RECORD,
     &DELETE_RECORD,
     &SEARCH,

@@ -45,7 +45,9 @@ impl Operation {
             | Self::SignalSession
             | Self::UpdateSession
             | Self::ContinueImport
+            | Self::SendMessage
             | Self::WriteRecords
+            | Self::ImportDocument
             | Self::DeleteRecord
             | Self::CallHttp
             | Self::Work => Audited::Denials,

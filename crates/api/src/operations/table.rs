@@ -267,6 +267,8 @@ operations! {
     WriteRecords: Api, MemoryWrite,
         http(POST "/v1/memory/{namespace}/records", Home, Never, Counted)
         grpc(MemoryService.WriteRecords, Home, Never, Counted);
+    ImportDocument: Api, MemoryWrite,
+        http(PUT "/v1/memory/{namespace}/document", Home, Idempotent, Counted);
     GetRecord: Api, MemoryRead,
         http(GET "/v1/memory/{namespace}/record", Home, Read, Counted)
         grpc(MemoryService.GetRecord, Home, Read, Counted);
@@ -341,6 +343,13 @@ operations! {
         http(GET "/v1/tokens", Merged, Read, Counted);
     RevokeToken: Api, TokensWrite,
         http(DELETE "/v1/tokens/{id}", Everywhere, Idempotent, Counted);
+    // These tokens are signed, so making one changes nothing.
+    CreateSessionToken: Api, SessionsRead,
+        http(POST "/v1/sessions/{id}/token", Session, Read, Counted);
+    CreateConversationToken: Api, SessionsRead,
+        http(POST "/v1/conversations/{name}/token", Home, Read, Counted);
+    SendMessage: Api, SessionsStart,
+        http(POST "/v1/conversations/{name}/messages", Home, WithKey, Timed);
 
     // Service levels.
     GetServiceLevelHistory: Api, SlaRead,

@@ -64,11 +64,11 @@ enum Source {
 
 /// A key that verifies signatures.
 pub(super) struct Key {
-    id: Option<String>,
+    pub(super) id: Option<String>,
     /// The only algorithm that it is meant for, if it names one.
     algorithm: Option<KeyAlgorithm>,
     /// Equal for equal keys.
-    fingerprint: String,
+    pub(super) fingerprint: String,
     pub(super) decoding: DecodingKey,
     /// A [`Timestamp`]. The tokens that it has verified refer to it, and so lose their validity with it.
     trusted_until: AtomicU64,

@@ -4,6 +4,7 @@
 //!   and only to choose among those.
 
 mod claims;
+mod holder;
 mod keys;
 #[cfg(test)]
 mod tests;
@@ -16,6 +17,7 @@ use jsonwebtoken::{Algorithm, AlgorithmFamily, Validation, errors::ErrorKind};
 use quick_cache::sync::Cache;
 use serde_json::Value;
 
+pub(crate) use self::holder::Holder;
 use self::keys::{Key, Keys};
 pub use self::{
     claims::{ClaimRules, Tenancy},
@@ -77,6 +79,9 @@ pub(crate) struct Verified {
     pub(crate) principal: Arc<Principal>,
     /// Includes the leeway.
     pub(crate) expires: Timestamp,
+    /// Its name in the configuration.
+    issuer: String,
+    algorithm: Algorithm,
     /// When the issuer withdraws it, the token is no longer accepted.
     key: Arc<Key>,
 }
@@ -160,7 +165,8 @@ impl Issuers {
             credential: format!("jwt:{}", short_digest(digest)).into(),
             roles: accepted.roles.into(),
         });
-        let verified = Verified { principal, expires: accepted.expires, key };
+        let verified =
+            Verified { principal, expires: accepted.expires, issuer: issuer.name.clone(), algorithm, key };
         self.verified.insert(*digest, verified.clone());
         Ok(verified)
     }

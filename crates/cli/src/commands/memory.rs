@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 
 use super::{
     arguments::duration,
+    memory_documents::{self, DocumentsArgs},
     memory_import::import,
     pages::{PAGE_SIZE, raw_entries},
 };
@@ -110,7 +111,8 @@ pub(crate) enum Command {
         remote: Remote,
     },
     /// Write the records from the output of `memory export`. They keep their keys, and their expiry within the
-    /// namespace's retention. A record needs only `content`. Nothing is written if a line is wrong.
+    /// namespace's retention. A record needs only `content`. Nothing is written if a line is wrong. For text
+    /// and Markdown, use `import-documents`.
     Import {
         /// Namespace.
         namespace: String,
@@ -119,6 +121,9 @@ pub(crate) enum Command {
         #[command(flatten)]
         remote: Remote,
     },
+    /// Split text and Markdown files into records. These replace the earlier ones of the same document, and an empty
+    /// file removes them. Nothing is written if a file is wrong.
+    ImportDocuments(DocumentsArgs),
 }
 
 #[derive(Debug, Args)]
@@ -249,6 +254,7 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
         }
         Command::Export { namespace, remote } => export(&remote.client()?, &namespace).await?,
         Command::Import { namespace, file, remote } => import(&remote.client()?, &namespace, &file).await?,
+        Command::ImportDocuments(args) => memory_documents::import(args).await?,
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -5,12 +5,14 @@ use std::process::ExitCode;
 use anyhow::Context as _;
 use api::{
     Text, TextForm,
+    sessions::StartRequest,
     tokens::{self, CreateTokenRequest, TokenList, TokenQuery, TokenSummary},
 };
 use clap::{Args, Subcommand};
 use ids::{Digest, Timestamp};
 use machine::TokenId;
 
+use super::session_tokens::{self, ScopeArgs};
 use crate::{
     Remote,
     output::{self, Format, line, table, text},
@@ -27,6 +29,24 @@ pub(crate) enum Command {
         all_tenants: bool,
         #[command(flatten)]
         remote: Remote,
+    },
+    /// Print a short-lived token for one session, which a page of any site may use. It ends with your credential.
+    Session {
+        /// The id of the session.
+        id: String,
+        #[command(flatten)]
+        scope: ScopeArgs,
+    },
+    /// Print such a token for one conversation and its sessions.
+    Conversation {
+        /// The name of the conversation.
+        name: String,
+        /// What each message starts, as the JSON of a start, such as {"queue": "desk"}. A message cannot change the
+        /// fields of its `input`.
+        #[arg(long, value_parser = session_tokens::start)]
+        start: Option<Box<StartRequest>>,
+        #[command(flatten)]
+        scope: ScopeArgs,
     },
     /// Revoke a token, and end its streams.
     Revoke {
@@ -81,6 +101,10 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
             } else {
                 print(&list.body);
             }
+        }
+        Command::Session { id, scope } => session_tokens::for_session(id, scope).await?,
+        Command::Conversation { name, start, scope } => {
+            session_tokens::for_conversation(name, start, scope).await?
         }
         Command::Revoke { id, remote } => {
             // A secret that is given by mistake must not get into a URL, and so into logs.

@@ -44,7 +44,7 @@ async fn start(url: &str, workflow: &Value) -> String {
     started["id"].as_str().unwrap_or_else(|| panic!("{started}")).to_owned()
 }
 
-async fn router(directory: &Path, cluster: &Cluster) -> NodeProcess {
+pub(crate) async fn router(directory: &Path, cluster: &Cluster) -> NodeProcess {
     let address = free_address().unwrap();
     let config = format!(
         "region = \"eu\"\nlisten = \"{address}\"\n[regions.eu]\nnumber = 1\nurls = {:?}\n",

@@ -5,14 +5,15 @@ use std::sync::Arc;
 use api::{
     ApiError, Done,
     memory::{
-        Changes, ChangesQuery, Copied, CopyBody, DeleteQuery, FoundRecords, KeyQuery, MemoryUsage,
-        NamespaceInfo, NamespacePage, NamespacesQuery, Record, RecordPage, RecordsQuery, SearchBody,
-        Settings, UsageQuery, VerifiedMemory, WriteBody, WrittenRecords,
+        Changes, ChangesQuery, Copied, CopyBody, DeleteQuery, Document, FoundRecords, ImportedDocument,
+        KeyQuery, MemoryUsage, NamespaceInfo, NamespacePage, NamespacesQuery, Record, RecordPage,
+        RecordsQuery, SearchBody, Settings, UsageQuery, VerifiedMemory, WriteBody, WrittenRecords,
     },
 };
 use axum::extract::{Path, Query, State, rejection::QueryRejection};
+use offload::offload;
 
-use super::{Body, Json, Tenant, parse};
+use super::{Body, Json, Tenant, large, parse};
 use crate::state::Gateway;
 
 type Reply<T> = Result<Json<T>, ApiError>;
@@ -72,6 +73,18 @@ pub(super) async fn write(
     let WriteBody { records } = parse(body)?;
     let keys = gateway.memory.write_records(&tenant, &name, records).await?;
     Ok(Json(WrittenRecords { keys }))
+}
+
+pub(super) async fn import_document(
+    State(gateway): State<Arc<Gateway>>,
+    Tenant(tenant): Tenant,
+    Path(name): Path<String>,
+    body: Body,
+) -> Reply<ImportedDocument> {
+    let body = body?;
+    let document: Document =
+        offload(body.len(), || large::charge_parsing(&body).and_then(|()| parse(Ok(body))))?;
+    Box::pin(gateway.memory.import_document(&tenant, &name, document)).await.map(Json)
 }
 
 pub(super) async fn record(

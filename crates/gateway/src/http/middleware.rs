@@ -24,6 +24,7 @@ use crate::{
     caller::{Ending, WhileValid, authenticate},
     decoding::{self, Metered},
     pipeline::{Admission, TracedSession, Waited, is_refusable, latency, routed_latency},
+    scope,
     state::Gateway,
 };
 
@@ -51,6 +52,10 @@ pub(super) async fn admit_and_measure(
     let mut admission = Admission::new(caller, &request, operation, false);
     let admitted =
         gateway.edge.check(&request).and_then(|()| admission.admit(&gateway, &mut request, address));
+    let admitted = match admission.sender().filter(|sender| sender.scope.is_some() && admitted.is_ok()) {
+        Some(sender) => Box::pin(scope::check_turn(&gateway, sender, uri.path())).await,
+        None => admitted,
+    };
     let mut trail =
         Trail::new(&gateway, &request, (Protocol::Http, operation), (admission.sender(), address));
     let admitted = match &mut trail {

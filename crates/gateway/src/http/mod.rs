@@ -24,6 +24,7 @@ mod middleware;
 mod openai;
 mod routes;
 mod schedules;
+mod session_tokens;
 mod sessions;
 mod slos;
 mod standby;

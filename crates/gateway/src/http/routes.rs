@@ -12,8 +12,8 @@ use axum::{
 
 use super::{
     approvals, audit, backups, billing, budgets, cache, calls, changes, clock, cluster, conversations,
-    doctor, events, health, history, large, mcp, memory, middleware, openai, schedules, sessions, slos,
-    standby, status, stream, system, tenants, timeline, tokens, updates, workers, workflows,
+    doctor, events, health, history, large, mcp, memory, middleware, openai, schedules, session_tokens,
+    sessions, slos, standby, status, stream, system, tenants, timeline, tokens, updates, workers, workflows,
 };
 use crate::state::Gateway;
 
@@ -116,6 +116,7 @@ fn handler(operation: Operation, method: MethodFilter) -> Option<MethodRouter<Ar
         Operation::DeleteNamespace => on(method, memory::delete_namespace),
         Operation::ListRecords => on(method, memory::records),
         Operation::WriteRecords => on(method, memory::write),
+        Operation::ImportDocument => on(method, memory::import_document),
         Operation::GetRecord => on(method, memory::record),
         Operation::DeleteRecord => on(method, memory::delete_record),
         Operation::SearchRecords => on(method, memory::search),
@@ -142,6 +143,9 @@ fn handler(operation: Operation, method: MethodFilter) -> Option<MethodRouter<Ar
         Operation::DeleteTenant => on(method, tenants::delete),
         Operation::SetQueue => on(method, workers::set_queue),
         Operation::CreateToken => on(method, tokens::create),
+        Operation::CreateSessionToken => on(method, session_tokens::for_session),
+        Operation::CreateConversationToken => on(method, session_tokens::for_conversation),
+        Operation::SendMessage => on(method, session_tokens::send),
         Operation::ListTokens => on(method, tokens::list),
         Operation::RevokeToken => on(method, tokens::revoke),
         Operation::GetServiceLevelSeries => on(method, slos::series),

@@ -111,7 +111,7 @@ pub(super) async fn start(
     Ok(response)
 }
 
-fn parse_start(caller: &Principal, headers: &HeaderMap, body: Body) -> Result<Start, ApiError> {
+pub(super) fn parse_start(caller: &Principal, headers: &HeaderMap, body: Body) -> Result<Start, ApiError> {
     let (body, large_input) = parse_with_value::<StartRequest>(body, "input")?;
     if body.deadline.is_some() {
         return Err(ApiError::not_supported("deadline (use budget.duration_ms)"));

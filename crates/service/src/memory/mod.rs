@@ -1,6 +1,8 @@
 //! Agent memory: namespaces of records that outlive sessions.
 
 pub(crate) mod convert;
+mod documents;
+mod split;
 pub(crate) mod steps;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};

@@ -50,6 +50,16 @@ impl SessionStore {
         }
     }
 
+    /// A session's row, which may be behind, if the tenant owns that session.
+    ///
+    /// # Errors
+    ///
+    /// It does not, or the shard cannot be read.
+    pub async fn owned_row(&self, tenant: &str, id: SessionId) -> Result<Arc<SessionRow>> {
+        let group = self.check_owner(tenant, id).await?;
+        read_owned(group, tenant, id).map(|(row, _)| row)
+    }
+
     /// The shard of a session, if the tenant owns that session.
     pub(crate) async fn check_owner(&self, tenant: &str, id: SessionId) -> Result<&Group> {
         let group = self.shards.group_of(id)?;

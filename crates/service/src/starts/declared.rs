@@ -67,11 +67,9 @@ impl Starts {
         if let Some(priority) = admission.priority.filter(|_| !begin.has_priority) {
             begin.priority = priority;
         }
-        if admission.is_conversation && begin.has_conversation {
-            let detail =
-                "conversation: the workflow names its conversation by the input; leave it out of the start";
-            return Err(ApiError::new(error::INVALID_START, detail));
-        }
+        // The token for a conversation names it in every start, so that no input can lead to another one.
+        let named = begin.lock.take_if(|_| admission.is_conversation && begin.has_conversation);
+        begin.has_conversation &= named.is_none();
         if admission.is_conversation && begin.lock.is_some() {
             let detail =
                 "lock_key: the workflow's conversation is the lock of its sessions; leave lock_key out";
@@ -94,11 +92,18 @@ impl Starts {
             let key = if admission.is_conversation {
                 let name = self.render_field(tenant, "conversation.name", &lock.key, &variables).await?;
                 check_name(&name).map_err(|detail| ApiError::new(error::INVALID_START, detail))?;
-                conversation_lock(&name)
+                let key = conversation_lock(&name);
+                if named.as_ref().is_some_and(|named| named.key != key) {
+                    let detail =
+                        format!("conversation: by this input, the workflow names another one, {name:?}");
+                    return Err(ApiError::new(error::INVALID_START, detail));
+                }
+                key
             } else {
                 self.render_key(tenant, "lock.key", &lock.key, &variables).await?
             };
-            begin.lock = Some(Lock { key, ..lock.clone() });
+            let if_locked = named.map(|named| named.if_locked).filter(|given| *given != IfLocked::Wait);
+            begin.lock = Some(Lock { key, if_locked: if_locked.unwrap_or(lock.if_locked), ..lock.clone() });
         }
         if let Some((key, weight)) = admission.fairness.as_ref().filter(|_| begin.fairness_key.is_empty()) {
             begin.fairness_key = self.render_key(tenant, "fairness.key", key, &variables).await?;

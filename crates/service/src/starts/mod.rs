@@ -168,7 +168,7 @@ impl Starts {
             self.workflows.roles.check(&definition).filter(|_| !workflow::is_builtin(&definition.source));
         let declared = self.declared_begin(tenant, &definition, start).await?;
         let choice = self.choose_shard(tenant, (start, home), declared.as_ref())?;
-        if start.begin.has_conversation {
+        if declared.as_ref().unwrap_or(&start.begin).has_conversation {
             Box::pin(self.check_turn(&definition, choice.id)).await?;
         }
         check_budget(start.limits, &definition)?;
