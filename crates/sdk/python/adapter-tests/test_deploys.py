@@ -12,6 +12,8 @@ import pytest
 from kit import LIMIT, questions, script, wait_until
 from vendor import MODEL, use_tool
 
+from orchestra import replay
+
 pytestmark = pytest.mark.parametrize("framework", kit.FRAMEWORKS)
 RELEASE_0_4 = "0d3e029b"
 
@@ -126,19 +128,22 @@ def test_a_release_that_asks_more_leaves_alone_what_is_done(framework, node, cli
     assert vendor.tool_calls == {"pay 20": 1, "pay 800": 1, "pay 5": 1}
 
 
-def test_a_new_answer_gets_neither_the_decision_nor_the_result_of_a_call_with_its_id(framework, node, client, vendor):
+def test_a_renamed_agent_repeats_nothing_and_the_old_code_goes_on(framework, node, client, vendor):
     queue, vendor.script = kit.new_name(), json.loads(paying([20], [900]))
     session = client.submit(queue=queue, input="Pay.")
     with node.serve(release(framework, node.url, queue)):
         session.approve(**asked(client, session, 20))
         last = asked(client, session, 900)
     session.approve(**last)
-    vendor.script = json.loads(paying([20, 30]))
-    with node.serve(release(framework, node.url, queue, 10, name="renamed")):
-        session.reject(**asked(client, session, 20), reason="paid already")
-        session.approve(**asked(client, session, 30))
-        output = session.result(timeout=LIMIT)
-    assert vendor.tool_calls == {"pay 20": 1, "pay 30": 1} and "<pay 20>" not in output
+    same, renamed = (release(framework, node.url, queue, name=name) for name in ("desk", "renamed"))
+    assert asyncio.run(replay(same, session)) == []
+    assert [repeat.part for repeat in asyncio.run(replay(renamed, session))] == ["model:renamed"]
+    with node.serve(renamed):
+        assert session.wait(LIMIT).error["code"] == "code_changed"
+    with node.serve(same):
+        client.retry(session.id)
+        session.result(timeout=LIMIT)
+    assert vendor.tool_calls == {"pay 20": 1, "pay 900": 1} and sum(vendor.model_calls.values()) == 3
 
 
 def test_tasks_that_release_0_4_began_go_on(framework, node, client, vendor, tmp_path):
@@ -163,7 +168,7 @@ def test_tasks_that_release_0_4_began_go_on(framework, node, client, vendor, tmp
         same.approve(**asked(client, same, 5))
         assert "too much" in same.result(timeout=LIMIT)
         # The calls of release 0.4 are found by their order. Where new code upsets that, the task has to stop.
-        stops = ("decision_ignored", "ambiguous_part")
+        stops = ("decision_ignored", "ambiguous_part", "code_changed")
         ended = lenient.wait(LIMIT)
         assert ended.error["code"] in stops if ended.error else "too much" in ended.output
         assert unasking.wait(LIMIT).error["code"] in stops

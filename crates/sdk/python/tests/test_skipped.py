@@ -3,10 +3,10 @@
 import asyncio
 import unittest
 
+from test_parts import Store, simulate
+
 from orchestra import Part
 from orchestra.skipped import NodePart
-
-from test_parts import Store, simulate
 
 
 class Chat(Store):

@@ -34,6 +34,10 @@ export class SessionHandle<Output = unknown> {
     this.id = id;
   }
 
+  get client(): Client {
+    return this.#client;
+  }
+
   /** Waits until the session has ended, and returns its output. Throws {@link SessionFailed}. */
   result(...rest: Rest<"result">): Promise<Output> {
     return this.#client.result(this.id, ...rest);

@@ -73,16 +73,23 @@ export interface WorkerOptions extends ConnectionOptions {
    * `concurrent_waits`, unless it is in `task.waitAny`.
    */
   concurrentWaits?: boolean;
+  /**
+   * The version of its code, such as a commit or a date. A session's tasks of a queue stay with the version that got the
+   * first of them. New sessions go to the version that was the last to connect for the first time.
+   */
+  version?: string;
 }
 
 /** Runs the tasks of its queues. `urls` are gRPC URLs of nodes. One is enough: the worker learns the others. */
 export class Worker {
   readonly #given: string[];
   readonly #connector: Connector;
+  readonly #credentials: ConnectionOptions;
   readonly #capacity: number;
   readonly #grace: number;
   readonly #concurrentWaits: boolean;
   readonly #name: string;
+  readonly #version: string;
   readonly #log: (line: string) => void;
   readonly #instance = randomUUID();
   readonly #handlers = new Map<string, Handler>();
@@ -112,10 +119,20 @@ export class Worker {
     this.#capacity = options.capacity ?? 8;
     this.#name = options.name ?? `${hostname()}-${process.pid}`;
     this.#concurrentWaits = options.concurrentWaits ?? false;
-    const { grace = GRACE_MS } = options;
+    const { grace = GRACE_MS, version, token, ca } = options;
+    if (version !== undefined && !(typeof version === "string" && version)) {
+      throw new TypeError(`version: expected a string that is not empty, got ${JSON.stringify(version)}`);
+    }
+    this.#version = version ?? "";
+    this.#credentials = { token, ca };
     this.#grace = typeof grace === "string" ? milliseconds(grace, "grace") : (grace ?? GRACE_MS);
     if (!(this.#grace >= 0)) throw new RangeError(`grace: expected 0 or more milliseconds, got ${this.#grace}`);
     this.#log = options.log ?? console.error;
+  }
+
+  /** @internal What `replay` needs to stand in for it. */
+  get setup(): { handlers: ReadonlyMap<string, Handler>; concurrentWaits: boolean; connection: ConnectionOptions } {
+    return { handlers: this.#handlers, concurrentWaits: this.#concurrentWaits, connection: this.#credentials };
   }
 
   /** Registers the handler of a queue. */
@@ -219,10 +236,12 @@ export class Worker {
           in_hand: [...this.#running.keys(), ...this.#unrecorded.keys()],
           large_values: true,
           batches: true,
+          version: this.#version,
         },
       });
       const { welcome } = await link.receive().finally(() => clearTimeout(late));
       if (!welcome) throw new Error("the node closed the connection");
+      if (this.#version && !welcome.versions) throw new Error("a worker with a version needs release 0.5");
       this.#greeted(url, link, welcome);
       heartbeat = setInterval(() => this.#beat(), Math.max(welcome.lease_ms, 100) / 4);
       await link.listen((message) => this.#receive(url, message));

@@ -15,6 +15,7 @@ from .files import File
 from .handle import SessionHandle
 from .options import Part, Retry, Usage
 from .pump import Suspended
+from .replays import Repeat, replay
 from .sessions import Budget, Event, Session, SessionFailed
 from .starts import Start
 from .stream import StreamItem, StreamText
@@ -40,6 +41,7 @@ __all__ = [
     "OpenQuestion",
     "Part",
     "Record",
+    "Repeat",
     "Resources",
     "Retry",
     "ScheduleSettings",
@@ -59,5 +61,6 @@ __all__ = [
     "current_task",
     "errors",
     "http_types",
+    "replay",
     "types",
 ]

@@ -34,6 +34,8 @@ class StartSessionRequest(Message):
     lock_hold_ms: int
     fairness_weight: int
     conversation: str
+    budget_key: str
+    budget_period_ms: int
 
 
 class Budget(Message):
@@ -536,6 +538,7 @@ class ModelUsage(Message):
     cache_written_tokens: int
     reasoning_tokens: int
     cost_microusd: int
+    response_id: str
 
 
 class Saved(Message):

@@ -70,6 +70,9 @@ class Worker:
     `urls` are gRPC URLs of nodes. One is enough: the worker learns the others. `capacity` is the number of tasks that
     it runs at the same time. `token` is by default `$ORCHESTRA_TOKEN`, and `ca` the certificate in `$ORCHESTRA_CA`.
 
+    With a `version`, such as a commit or a date, a session's tasks of a queue stay with the version that got the first
+    of them. New sessions go to the version that was the last to connect for the first time.
+
     With `concurrent_waits`, the branches of a handler may sleep and wait for signals at the same time. Otherwise that
     raises `TaskFailed`, except in :meth:`Task.wait_any`.
     """
@@ -82,7 +85,11 @@ class Worker:
         token: str | None = None,
         ca: bytes | None = None,
         concurrent_waits: bool = False,
+        version: str | None = None,
     ) -> None:
+        if version is not None and not (isinstance(version, str) and version):
+            raise ValueError(f"version: expected a string that is not empty, or None, got {version!r}")
+        self._version = version or ""
         self._given = check_urls(urls)
         self.urls = self._given
         """The nodes that the worker knows."""
@@ -143,7 +150,7 @@ class Worker:
     def _copy_for(self, url: str) -> Worker:
         """A new worker with the same handlers."""
         copy = Worker(url, capacity=self._capacity, name=self._name, concurrent_waits=self._concurrent_waits)
-        copy._handlers = self._handlers
+        copy._handlers, copy._version = self._handlers, self._version
         return copy
 
     def stop(self) -> None:
@@ -244,11 +251,14 @@ class Worker:
             "in_hand": in_hand,
             "large_values": True,
             "batches": True,
+            "version": self._version,
         }
         await stream.write(wire.FromWorker(hello=hello).SerializeToString())
         first = await asyncio.wait_for(stream.read(), _CONNECT_TIMEOUT)
         if first is grpc.aio.EOF or first.WhichOneof("message") != "welcome":
             raise ConnectionError("the node closed the connection")
+        if self._version and not first.welcome.versions:
+            raise ConnectionError("a worker with a version needs release 0.5")
         _log.info("connected to %s", url)
         self._quiet_until.clear()
         welcome: wire.Welcome = first.welcome

@@ -453,6 +453,16 @@ export interface StartSessionRequest {
    * adds an exchange. Up to 100 bytes without spaces and `/`. Not together with `lock_key`.
    */
   conversation?: string;
+  /**
+   * A key, such as a customer, for which the calls of the session and its children count: 1 to 128 bytes. The
+   * tokens and the cost of `budget` then limit what all sessions with this key spend together.
+   */
+  budget_key?: string;
+  /**
+   * For how long a call counts for the key, in milliseconds: a second to 3660 days. By default the workflow's
+   * period, or else the rest of the calendar month in UTC.
+   */
+  budget_period_ms?: number;
 }
 
 /** 0 means no limit. */
@@ -1279,6 +1289,12 @@ export interface ModelUsage {
    * price.
    */
   cost_microusd?: number;
+  /**
+   * The id of the vendor's response. If the cluster's own OpenAI-compatible endpoint has answered, the call
+   * has the model, tokens and cost that the endpoint has recorded, and does not count for the tenant a second
+   * time.
+   */
+  response_id: string;
 }
 
 export interface Saved {
