@@ -14,6 +14,7 @@ import { required } from "./names.js";
 import { Nodes, pause, refusal } from "./nodes.js";
 import { fromMessage, type Received, toEntries, toMessage } from "./plain.js";
 import { Schedules } from "./schedules.js";
+import { type ConversationTokenOptions, makeToken, startOfMessages, type TokenOptions } from "./session-tokens.js";
 import type {
   Call,
   DecisionOptions,
@@ -161,27 +162,8 @@ export class Client {
     wait_ms = 0,
     signal?: AbortSignal,
   ): Promise<messages.StartSessionResponse> {
-    const { key, budget } = options;
-    const request: Request<"StartSession"> = {
-      workflow: typeof target === "object" ? undefined : target,
-      queue: typeof target === "object" ? target?.queue : undefined,
-      labels: toEntries(options.labels ?? {}),
-      conversation: options.conversation,
-      lock_key: options.lock,
-      lock_limit: options.lock ? (options.lockLimit ?? 1) : 0,
-      lock_hold_ms: Math.round(milliseconds(options.lockHold ?? 0, "lockHold")),
-      if_locked: options.ifLocked,
-      priority: options.priority,
-      fairness_key: options.fairnessKey,
-      fairness_weight: options.fairnessWeight,
-      delay_ms: Math.round(milliseconds(options.delay ?? 0, "delay")),
-      start_at: options.startAt?.toISOString(),
-      durability: options.durability,
-      budget: budget && toMessage<messages.Budget>("Budget", budget),
-      wait_ms,
-      input_json: await encode(input, "the input"),
-    };
-    return this.#nodes.start(request, key, signal);
+    const request = { ...startRequest(target, options), wait_ms, input_json: await encode(input, "the input") };
+    return this.#nodes.start(request, options.key, signal);
   }
 
   /** Reads a session. With `stale`, from any node that has it, even if that lags behind. */
@@ -409,6 +391,23 @@ export class Client {
     return (await callHttp(this.#nodes, "GET", path, { signal: options.signal })).values;
   }
 
+  /**
+   * A token with which a page of any site may use this session through the HTTP API, and nothing else. You need its
+   * rights yourself, and it ends when your own token does.
+   */
+  async sessionToken(session: string, options: TokenOptions = {}): Promise<string> {
+    return makeToken(this.#nodes, `/v1/sessions/${encodeURIComponent(required(session, "session"))}`, options);
+  }
+
+  /**
+   * Like {@link sessionToken}, for a conversation and all its sessions. `POST /v1/conversations/NAME/messages` starts
+   * its `queue` or `workflow`, with its options of a start.
+   */
+  async conversationToken(name: string, options: ConversationTokenOptions = {}): Promise<string> {
+    const start = startOfMessages(startRequest("", options), options);
+    return makeToken(this.#nodes, `/v1/conversations/${encodeURIComponent(required(name, "name"))}`, options, start);
+  }
+
   /** Lists what waits for approval, and paused sessions. `cursor` is the `next_cursor` of the previous page. */
   async inbox(options: ReadOptions & { limit?: number; cursor?: string } = {}): Promise<Inbox> {
     const { limit, cursor, signal } = options;
@@ -544,4 +543,25 @@ async function limited<T>({ signal, timeout }: WaitOptions, wait: (signal?: Abor
   } finally {
     clearTimeout(timer);
   }
+}
+
+function startRequest(target: Target, options: StartOptions): Request<"StartSession"> {
+  const { budget } = options;
+  return {
+    workflow: typeof target === "object" ? undefined : target,
+    queue: typeof target === "object" ? target?.queue : undefined,
+    labels: toEntries(options.labels ?? {}),
+    conversation: options.conversation,
+    lock_key: options.lock,
+    lock_limit: options.lock ? (options.lockLimit ?? 1) : 0,
+    lock_hold_ms: Math.round(milliseconds(options.lockHold ?? 0, "lockHold")),
+    if_locked: options.ifLocked,
+    priority: options.priority,
+    fairness_key: options.fairnessKey,
+    fairness_weight: options.fairnessWeight,
+    delay_ms: Math.round(milliseconds(options.delay ?? 0, "delay")),
+    start_at: options.startAt?.toISOString(),
+    durability: options.durability,
+    budget: budget && toMessage<messages.Budget>("Budget", budget),
+  };
 }

@@ -16,8 +16,19 @@ export * as errors from "./generated/errors.js";
 export { SessionFailed, SessionHandle } from "./handle.js";
 export { currentTask } from "./handler.js";
 export type { Budgets, HttpOptions, TenantBudget } from "./http.js";
-export type { Memory, MemoryRecord, MemorySettings, Namespace, NewRecord, SearchOptions } from "./memory.js";
+export type {
+  DocumentOptions,
+  ImportedDocument,
+  Memory,
+  MemoryRecord,
+  MemorySettings,
+  Namespace,
+  NewRecord,
+  SearchOptions,
+} from "./memory.js";
+export { type Repeat, replay } from "./replays.js";
 export type { Schedule, ScheduleSettings, Schedules } from "./schedules.js";
+export type { ConversationTokenOptions, TokenOptions, TokenRight } from "./session-tokens.js";
 export type {
   Approval,
   Budget,

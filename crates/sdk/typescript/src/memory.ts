@@ -1,6 +1,8 @@
 /** The memory of agents: records in namespaces. */
 
 import type * as messages from "./generated/messages.js";
+import { callHttp } from "./http.js";
+import { required } from "./names.js";
 import type { Nodes } from "./nodes.js";
 import { fromMessage, type Given, type Received, toMessage } from "./plain.js";
 
@@ -9,6 +11,20 @@ export type NewRecord = Given<messages.NewRecord>;
 export type Namespace = Received<messages.Namespace>;
 export type MemorySettings = Given<messages.MemorySettings>;
 export type SearchOptions = Omit<Given<messages.SearchRecordsRequest>, "namespace" | "text">;
+
+export interface DocumentOptions {
+  /** By default, a name such as `faq.md` means Markdown. */
+  format?: "text" | "markdown";
+  /** Maximum number of characters of a piece: 100 to 8,000, by default 1,500. */
+  pieceChars?: number;
+  /** How many characters a piece may repeat from the one before; by default none. */
+  overlapChars?: number;
+  /** For every piece, which also gets `document`, the name, and `piece`, its number. */
+  metadata?: Record<string, unknown>;
+}
+
+/** How many pieces a document has, how many of them were written, and how many earlier ones were removed. */
+export type ImportedDocument = { pieces: number; written: number; removed: number };
 
 /**
  * A write without a `key` or with `ifVersion` is not repeated once it may have arrived: it fails with `unavailable`.
@@ -25,6 +41,22 @@ export class Memory {
     const request = toMessage<messages.WriteRecordsRequest>("WriteRecordsRequest", { namespace, records });
     const isOnce = records.some(({ key, ifVersion }) => !key || ifVersion !== undefined);
     return (await this.#nodes.call("WriteRecords", request, { isOnce })).keys;
+  }
+
+  /**
+   * Splits a text into the records `NAME#00001` and so on, which replace those of its earlier import. An empty text
+   * removes them. The request may have 1 MiB; `orchestra memory import-documents` takes 8.
+   */
+  async importDocument(
+    namespace: string,
+    name: string,
+    text: string,
+    options: DocumentOptions = {},
+  ): Promise<ImportedDocument> {
+    const { format, pieceChars, overlapChars, metadata } = options;
+    const body = { name, text, format, piece_chars: pieceChars, overlap_chars: overlapChars, metadata };
+    const path = `/v1/memory/${encodeURIComponent(required(namespace, "namespace"))}/document`;
+    return callHttp(this.#nodes, "PUT", path, { body });
   }
 
   /** Throws `errors.NotFound` if there is no such record. */

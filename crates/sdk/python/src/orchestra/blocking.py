@@ -166,6 +166,7 @@ class BlockingHandle(_Blocking[SessionHandle]):
 
 class BlockingMemory(_Blocking[Memory]):
     write = _blocks(Memory.write)
+    import_document = _blocks(Memory.import_document)
     get = _blocks(Memory.get)
     records = _iterates(Memory.records)
     delete = _blocks(Memory.delete)
@@ -269,6 +270,8 @@ class BlockingClient(_Blocking[Client]):
     children = _blocks(Client.children)
     signal = _blocks(Client.signal)
     published = _blocks(Client.published)
+    session_token = _blocks(Client.session_token)
+    conversation_token = _blocks(Client.conversation_token)
     approve = _blocks(Client.approve)
     reject = _blocks(Client.reject)
     cancel = _blocks(Client.cancel)

@@ -8,7 +8,7 @@ import math
 import sys
 import time
 import uuid
-from collections.abc import AsyncGenerator, Awaitable, Collection, Iterable
+from collections.abc import AsyncGenerator, Awaitable, Collection, Iterable, Mapping
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, TextIO, TypeVar
 from urllib.parse import quote
@@ -25,6 +25,7 @@ from .handle import SessionHandle
 from .messages import build, encode, from_message
 from .models import Returned
 from .nearest import NearestKey
+from .session_tokens import TokenRight, start_of_messages, token_request
 from .sessions import ENDED, Budget, SessionFailed, limit_fields, read_session
 from .sessions import Event as Event
 from .sessions import Session as Session
@@ -388,6 +389,36 @@ class Client(Catalog):
         """The values that the handlers of a session have published with `task.set`, by name. This wakes none."""
         values: dict[str, Any] = (await self.request("GET", f"/v1/sessions/{quote(session, '')}/published"))["values"]
         return values
+
+    async def session_token(
+        self, session: str, *, rights: Iterable[TokenRight] | None = None, ttl: Duration | str = "1h"
+    ) -> str:
+        """A token with which a page of any site may use this session through the HTTP API, and nothing else.
+
+        `rights` are `stream`, the default, `read`, `signal`, `approve` and `cancel`. You need them yourself. It ends
+        after `ttl`, which is at most a day, or when your own token does.
+        """
+        path = f"/v1/sessions/{quote(session, '')}/token"
+        return str((await self.request("POST", path, token_request(rights, ttl)))["token"])
+
+    async def conversation_token(
+        self,
+        name: str,
+        *,
+        workflow: str = "",
+        input: Mapping[str, object] | None = None,
+        rights: Iterable[TokenRight] | None = None,
+        ttl: Duration | str = "1h",
+        **options: Unpack[StartOptions],
+    ) -> str:
+        """Like :meth:`session_token`, for a conversation and all its sessions. The right `history` lists its exchanges.
+
+        With a `queue` or a `workflow`, it has the right `send`: `POST /v1/conversations/NAME/messages` then starts
+        that, with these options of :meth:`start`. `input` has the fields that a message cannot choose, such as the
+        customer. The page can read them.
+        """
+        body = {**token_request(rights, ttl), "start": await start_of_messages(workflow, input, options)}
+        return str((await self.request("POST", f"/v1/conversations/{quote(name, '')}/token", body))["token"])
 
     async def approve(
         self, session: str, step: str = "", *, value: object = None, reason: str = "", digest: str = ""

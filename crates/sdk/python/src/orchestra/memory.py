@@ -6,11 +6,21 @@ import dataclasses
 import uuid
 from collections.abc import AsyncGenerator, Iterable, Mapping
 from typing import Literal
+from urllib.parse import quote
 
 from . import types
 from .caller import Caller
 from .durations import Duration
 from .messages import from_message
+
+
+@dataclasses.dataclass(frozen=True)
+class ImportedDocument:
+    """How many pieces a document has, how many of them were written, and how many earlier ones were removed."""
+
+    pieces: int
+    written: int
+    removed: int
 
 
 class Memory:
@@ -24,6 +34,34 @@ class Memory:
         # If the node chose the keys, a repeated request would write these records twice.
         keyed = [record if record.key else dataclasses.replace(record, key=uuid.uuid4().hex) for record in records]
         return list((await self._caller._ask("WriteRecords", namespace=namespace, records=keyed)).keys)
+
+    async def import_document(
+        self,
+        namespace: str,
+        name: str,
+        text: str,
+        *,
+        format: Literal["text", "markdown"] | None = None,
+        piece_chars: int | None = None,
+        overlap_chars: int | None = None,
+        metadata: Mapping[str, object] | None = None,
+    ) -> ImportedDocument:
+        """Splits a text into the records `NAME#00001` and so on, which replace those of its earlier import. An empty
+        text removes them. The request may have 1 MiB; `orchestra memory import-documents` takes 8.
+
+        By default, a name such as `faq.md` means Markdown, and pieces have up to 1,500 characters and do not overlap.
+        Their metadata also has `document`, the name, and `piece`, their number.
+        """
+        body = {
+            "name": name,
+            "text": text,
+            "format": format,
+            "piece_chars": piece_chars,
+            "overlap_chars": overlap_chars,
+            "metadata": None if metadata is None else dict(metadata),
+        }
+        done = await self._caller._call_http("PUT", f"/v1/memory/{quote(namespace, '')}/document", body, "")
+        return ImportedDocument(done["pieces"], done["written"], done["removed"])
 
     async def get(self, namespace: str, key: str) -> types.Record:
         """Reads a record. Raises `NotFound` if there is none."""
