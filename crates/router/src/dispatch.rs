@@ -73,10 +73,8 @@ async fn within_scope(
     named: Option<&Arc<Region>>,
     request: &Outgoing,
 ) -> Result<Response, ApiError> {
-    use Operation::{CreateChatCompletion, SendMessage, ServeMcp, SetSchedule, StartSession};
-    if [StartSession, SendMessage, SetSchedule, CreateChatCompletion, ServeMcp]
-        .contains(&request.plan().operation)
-    {
+    use Operation::{CreateChatCompletion, ServeMcp, SetSchedule, StartSession};
+    if [StartSession, SetSchedule, CreateChatCompletion, ServeMcp].contains(&request.plan().operation) {
         changes::learn_regions(router, caller).await;
     }
     let before = caller.regions();
