@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import copy
 import json
 import secrets
 import uuid
@@ -13,7 +14,7 @@ from weakref import WeakKeyDictionary
 from langchain_core.runnables import RunnableConfig
 from langchain_core.runnables.config import merge_configs
 from langgraph._internal._constants import INTERRUPT
-from langgraph.checkpoint.base import BaseCheckpointSaver, empty_checkpoint
+from langgraph.checkpoint.base import BaseCheckpointSaver, CheckpointTuple, empty_checkpoint
 from langgraph.checkpoint.memory import InMemorySaver
 from langgraph.pregel import Pregel
 from langgraph.types import Command, Interrupt
@@ -73,6 +74,7 @@ class Runner:
             config = merge_configs({"configurable": {"thread_id": f"{task.session}/{task.step}"}}, config)
             start = await _rewind(task, saver, config)
             config["configurable"].pop("checkpoint_id", None)
+            graph = graph.copy({"checkpointer": _on_own_fork(saver)})
         while True:
             output = await self._invoke(graph, input, start)
             if isinstance(output, dict) and INTERRUPT in output:
@@ -142,6 +144,27 @@ async def _rewind(task: Task, saver: BaseCheckpointSaver[Any], config: RunnableC
     # LangGraph cannot go back to before the first checkpoint, so a new thread gets an empty one.
     root = merge_configs(config, {"configurable": {"checkpoint_ns": ""}})
     return merge_configs(config, await saver.aput(root, empty_checkpoint(), {"source": "input", "step": -2}, {}))
+
+
+def _on_own_fork(saver: BaseCheckpointSaver[Any]) -> BaseCheckpointSaver[Any]:
+    """A saver whose latest checkpoint is this run's. While the run is parked, others may fork the thread again."""
+    fork, latest = copy.copy(saver), dict[tuple[Any, str], str]()
+
+    def place(config: RunnableConfig) -> tuple[Any, str]:
+        return config["configurable"]["thread_id"], config["configurable"].get("checkpoint_ns", "")
+
+    async def aput(config: RunnableConfig, checkpoint: Any, *rest: Any) -> RunnableConfig:
+        saved = await saver.aput(config, checkpoint, *rest)
+        latest[place(config)] = checkpoint["id"]
+        return saved
+
+    async def aget_tuple(config: RunnableConfig) -> CheckpointTuple | None:
+        if not config["configurable"].get("checkpoint_id") and (id := latest.get(place(config))):
+            config = merge_configs(config, {"configurable": {"checkpoint_id": id, "checkpoint_ns": place(config)[1]}})
+        return await saver.aget_tuple(config)
+
+    vars(fork).update(aput=aput, aget_tuple=aget_tuple)
+    return fork
 
 
 # The SDK names asyncio tasks after the next two functions, and stored names depend on that.
