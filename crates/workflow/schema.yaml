@@ -128,9 +128,23 @@ definitions:
         default: 7d
         description: >-
           How long a pause may last. Requires `on_exceeded: pause`.
+      per:
+        type: string
+        description: >-
+          The template of a budget key over `input`, such as a customer: 1 to 128 bytes. With this or `period`, `tokens`
+          and `cost_usd` limit what all sessions of the tenant with that key spend together, and not the session. The
+          `budget_key` of a start replaces it. A child keeps the keys of its parent, and adds its own.
+      period:
+        anyOf: [{enum: [month]}, {$ref: "#/definitions/duration"}]
+        default: month
+        description: >-
+          For how long a call counts for its key: `month` is the rest of the calendar month in UTC. After a duration,
+          from `1s` to `3660d`, it counts for at most a 32nd longer. Without `per`, each start needs a `budget_key`.
     x-failures:
       limit_steps, limit_tokens, limit_cost, limit_iterations, limit_duration: The session has reached that limit.
       limit_tenant_cost, limit_tenant_tokens: The tenant has reached its monthly budget.
+      limit_key_cost, limit_key_tokens: A budget key of the session has reached that limit.
+      no_budget_key: The workflow of a child needs a budget key, and neither its parent nor its input gives one.
       budget_undecided: Nobody has decided about a pause in time.
 
   retry:

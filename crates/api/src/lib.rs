@@ -13,6 +13,7 @@
 pub mod approvals;
 pub mod audit;
 pub mod backups;
+pub mod budget_keys;
 pub mod budgets;
 pub mod cache;
 pub mod calls;

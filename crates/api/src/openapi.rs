@@ -35,6 +35,7 @@ const RESOURCES: &[(&str, &[&dyn Describe])] = &[
     ("Memory", memory::ENDPOINTS),
     ("Workers and queues", queues::ENDPOINTS),
     ("Budgets of tenants", budgets::ENDPOINTS),
+    ("Budgets by key", crate::budget_keys::ENDPOINTS),
     ("Quotas and status of tenants", tenants::ENDPOINTS),
     ("Tokens", crate::tokens::ENDPOINTS),
     ("Tokens for pages", crate::session_tokens::ENDPOINTS),

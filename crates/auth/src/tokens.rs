@@ -130,6 +130,16 @@ impl Tokens {
         self.0.anybody.is_some()
     }
 
+    /// Whether a credential of the configuration may stand for a tenant. An issuer may name any.
+    #[must_use]
+    pub fn may_name(&self, tenant: &str) -> bool {
+        let Shared { anybody, tokens, issuers, certificates, .. } = &*self.0;
+        anybody.as_ref().is_some_and(|anybody| anybody.tenant == tenant)
+            || !issuers.is_empty()
+            || certificates.holders.values().any(|(of, _)| of == tenant)
+            || tokens.read().values().any(|credential| credential.principal.tenant == tenant)
+    }
+
     /// The principal with an identity: with the rights of its roles, and the regions of its tenant.
     #[must_use]
     pub fn principal(&self, identity: Identity) -> Arc<Principal> {

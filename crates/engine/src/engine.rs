@@ -68,7 +68,10 @@ impl Engine {
         let sweeper =
             tokio::spawn(definitions::sweep(group.clone(), services.sweep, services.groups.clone()));
         let resumer = spend::resume_paused(group.clone(), Arc::clone(services.workers.shares()));
-        let _resumer = AbortOnDropHandle::new(tokio::spawn(resumer));
+        let of_keys = crate::key_budgets::resume_paused(group.clone(), Arc::clone(services.workers.shares()));
+        let _resumer = AbortOnDropHandle::new(tokio::spawn(async {
+            tokio::join!(Box::pin(resumer), Box::pin(of_keys));
+        }));
         let context = Arc::new(Context::new(group, services.clone()));
         let runner = Runner {
             context: Arc::clone(&context),

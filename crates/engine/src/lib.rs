@@ -32,6 +32,7 @@ mod fixture;
 mod guard;
 mod holdings;
 mod job;
+mod key_budgets;
 mod model_call;
 mod outbound;
 mod outcome;

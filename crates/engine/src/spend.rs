@@ -25,17 +25,22 @@ const POLL: Duration = Duration::from_millis(500);
 /// Pause between the commands that resume the sessions of a shard, so that its other work goes on.
 const RESUME_PAUSE: Duration = Duration::from_millis(20);
 
-/// The calls under way on a node, of the tenants that have a budget.
+/// The calls under way on a node, by tenant and budget key. The key of the tenant's own budget is empty.
 #[derive(Debug, Default)]
-pub struct TenantAccounts(Mutex<HashMap<String, Arc<Account>>>);
+pub struct TenantAccounts(Mutex<HashMap<(String, String), Arc<Account>>>);
 
 impl TenantAccounts {
-    pub(crate) fn account(&self, tenant: &str) -> Arc<Account> {
-        Arc::clone(self.0.lock().entry(tenant.to_owned()).or_default())
+    pub(crate) fn account(&self, tenant: &str, key: &str) -> Arc<Account> {
+        let mut accounts = self.0.lock();
+        // Before the map grows, so that it keeps no more than the calls under way need.
+        if accounts.len() == accounts.capacity() {
+            accounts.retain(|_, account| Arc::strong_count(account) > 1);
+        }
+        Arc::clone(accounts.entry((tenant.to_owned(), key.to_owned())).or_default())
     }
 }
 
-/// The calls under way of one tenant.
+/// The calls under way of one tenant or key.
 #[derive(Debug, Default)]
 pub(crate) struct Account {
     /// Held by the call that is next, so that the end of a call wakes one, however many wait.
@@ -61,16 +66,16 @@ impl Drop for TenantReservation {
 
 impl Account {
     /// Waits until spent and reserved together are below the budget, or until the spend alone has reached it.
-    pub(crate) async fn reserve(
+    pub(crate) async fn reserve<F: Future<Output = Result<Balance, storage::Error>>>(
         self: &Arc<Self>,
         estimate: Usage,
-        read: impl Fn() -> Result<Balance, storage::Error>,
+        read: impl Fn() -> F,
     ) -> Result<Option<TenantReservation>, (OnExceeded, PauseReason)> {
         let _turn = self.turn.lock().await;
         loop {
             // Before the rows, so that a call that ends meanwhile counts twice instead of not at all.
             let mut total = *self.reserved.lock();
-            match read() {
+            match read().await {
                 Ok(None) => return Ok(None),
                 Ok(Some((budget, spent))) => {
                     if let Some(reason) = budget.exceeded_by(spent) {
@@ -82,7 +87,7 @@ impl Account {
                         return Ok(Some(TenantReservation { account: Arc::clone(self), estimate }));
                     }
                 }
-                Err(error) => tracing::error!(%error, "cannot read the budget of a tenant; retrying"),
+                Err(error) => tracing::error!(%error, "cannot read a budget; retrying"),
             }
             let _ = timeout(POLL, self.settled.notified()).await;
         }
@@ -120,7 +125,7 @@ pub(crate) async fn resume_paused(group: Group, shares: Arc<Shares>) {
 
 #[cfg(test)]
 mod tests {
-    use std::pin::pin;
+    use std::{future::ready, pin::pin};
 
     use super::*;
 
@@ -129,7 +134,7 @@ mod tests {
         let tokens = |tokens_out| Usage { tokens_out, ..Usage::default() };
         let budget = TenantBudget { cost_microusd: 0, tokens: 100, on_exceeded: OnExceeded::Pause };
         let (account, spent) = (Arc::new(Account::default()), Mutex::new(30));
-        let reserve = || account.reserve(tokens(40), || Ok(Some((budget, tokens(*spent.lock())))));
+        let reserve = || account.reserve(tokens(40), || ready(Ok(Some((budget, tokens(*spent.lock()))))));
         let (first, second) = (reserve().await.unwrap(), reserve().await.unwrap());
         let mut third = pin!(reserve());
         assert!(timeout(POLL * 4, third.as_mut()).await.is_err(), "110 tokens are spent or reserved");
@@ -139,5 +144,13 @@ mod tests {
         drop(second);
         assert_eq!(reserve().await.unwrap_err().1.code, PauseReason::TENANT_TOKENS);
         assert_eq!(*account.reserved.lock(), Usage::default());
+    }
+
+    #[test]
+    fn only_accounts_in_use_are_kept() {
+        let accounts = TenantAccounts::default();
+        let used = accounts.account("t", "used");
+        (0..10_000).for_each(|number| drop(accounts.account("t", &number.to_string())));
+        assert!(accounts.0.lock().len() < 100 && Arc::ptr_eq(&used, &accounts.account("t", "used")));
     }
 }

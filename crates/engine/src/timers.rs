@@ -96,6 +96,7 @@ fn next_firing(tables: &impl Read, horizon: Timestamp) -> Option<Timestamp> {
     let of_chunks = scan(|at| Key::ChunkTimer(at, Digest::default()), 1);
     let of_conversations = scan(|at| Key::ConversationTimer(at, 0, 0, String::new(), String::new()), 1);
     let start_keys = scan(|at| Key::IdempotencyTimer(at, Box::default()), 1);
+    let budget_keys = scan(|at| Key::KeySpendTimer(at, String::new(), String::new()), 1);
     let times = (1..)
         .zip(
             of_sessions
@@ -103,14 +104,17 @@ fn next_firing(tables: &impl Read, horizon: Timestamp) -> Option<Timestamp> {
                 .chain(of_memory)
                 .chain(of_chunks)
                 .chain(of_conversations)
-                .chain(start_keys),
+                .chain(start_keys)
+                .chain(budget_keys),
         )
         .filter_map(|(count, (key, _))| match key {
             // The last of a full batch must not wait: any kind of timer may follow it.
             Key::Timer(at, _, TimerKind::Retention) if count < REMOVAL_BATCH => {
                 Some(at.plus_millis(REMOVAL_DELAY_MS))
             }
-            Key::IdempotencyTimer(at, ..) => Some(at.plus_millis(REMOVAL_DELAY_MS)),
+            Key::IdempotencyTimer(at, ..) | Key::KeySpendTimer(at, ..) => {
+                Some(at.plus_millis(REMOVAL_DELAY_MS))
+            }
             Key::Timer(at, ..)
             | Key::MemoryTimer(at, ..)
             | Key::ChunkTimer(at, _)

@@ -387,6 +387,8 @@ pub struct ChildStart {
     pub labels: Vec<(String, String)>,
     /// The `branch` of its [`EffectKeys`](crate::EffectKeys); 0 before feature level 5.
     pub branch: u128,
+    /// The budget that its workflow declares, beside those of its parent. Since feature level 5.
+    pub budget: Option<crate::KeyBudget>,
 }
 
 /// A person's decision that a paused session goes on.

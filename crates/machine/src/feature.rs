@@ -39,6 +39,8 @@ pub enum Feature {
     PartItems,
     /// A task replies to updates, publishes values, withdraws its questions, and asks people of a role.
     Updates,
+    /// Sessions have [budgets by key](crate::KeyBudget), and a worker's call can be one that the endpoint has counted.
+    BudgetKeys,
     /// A workflow has a duration such as `1.5m`. Nodes read parts of a stored source again.
     FractionalDurations,
     /// The [`ledger`](crate::ledger), the charges of calls, the accounts of sessions, and loops that repair.
@@ -69,6 +71,7 @@ impl Feature {
             | Self::StoppedCalls
             | Self::PartItems
             | Self::Updates
+            | Self::BudgetKeys
             | Self::FractionalDurations
             | Self::Ledger
             | Self::WorkerVersions

@@ -21,6 +21,8 @@ pub struct History {
     pub items: BTreeMap<StepId, Vec<Value>>,
     /// The lock that a copy needs, which must be in the copy's shard. Since feature level 5.
     pub lock: Option<Lock>,
+    /// The budget keys of the session. Since feature level 5.
+    pub budgets: Vec<crate::KeyBudget>,
 }
 
 impl EventData {
@@ -40,7 +42,7 @@ impl History {
     /// Whether only a shard at feature level 5 can import it.
     #[must_use]
     pub fn needs_level_5(&self) -> bool {
-        self.events.iter().any(|event| event.data.needs_level_5())
+        !self.budgets.is_empty() || self.events.iter().any(|event| event.data.needs_level_5())
     }
 
     /// The values of its events, and its items.
@@ -51,7 +53,7 @@ impl History {
     /// Splits the history into parts of at most `events_max` events. `None` unless it begins with a start.
     #[must_use]
     pub fn into_parts(self, events_max: usize) -> Option<(HistoryHead, Vec<HistoryPart>)> {
-        let Self { origin, labels, limits, events, items, lock } = self;
+        let Self { origin, labels, limits, events, items, lock, budgets } = self;
         let EventData::SessionStarted { definition, .. } = events.first()?.data else { return None };
         let completion = |event: &Event| match event.data {
             EventData::StepCompleted { started_at, .. } => Some((event.step?, started_at)),
@@ -77,8 +79,16 @@ impl History {
             bytes += HistoryPart::event_len(&event);
             part.events.push(event);
         }
-        let head =
-            HistoryHead { origin, labels, limits, definition, events: count, digest: part.digest(), lock };
+        let head = HistoryHead {
+            origin,
+            labels,
+            limits,
+            definition,
+            events: count,
+            digest: part.digest(),
+            lock,
+            budgets,
+        };
         parts.push(part);
         Some((head, parts))
     }
@@ -101,6 +111,8 @@ pub struct HistoryHead {
     pub digest: Digest,
     /// The lock that a copy needs, which must be in the copy's shard. Since feature level 5.
     pub lock: Option<Lock>,
+    /// The budget keys of the session. Since feature level 5.
+    pub budgets: Vec<crate::KeyBudget>,
 }
 
 /// Consecutive events of a history, with all that their replay needs.

@@ -45,6 +45,7 @@ mod feature;
 mod hash;
 mod history;
 mod inbox;
+mod key_budget;
 pub mod ledger;
 pub mod limits;
 mod lineage;
@@ -105,6 +106,9 @@ pub use feature::{Feature, MACHINE_VERSION, MACHINE_VERSION_FIRST, MACHINE_VERSI
 pub use hash::hash;
 pub use history::{History, HistoryHead, HistoryPart, ImportRow, ImportStage};
 pub use inbox::{InboxEntry, inbox, is_inbox_incomplete};
+pub use key_budget::{
+    KeyBudget, KeyLimits, KeySpend, KeySpendRow, SpendSlice, paused_by_keys, read_key_spend,
+};
 pub use lineage::{Discontinuity, Lineage, Link};
 pub use memory::{
     namespace,

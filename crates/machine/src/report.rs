@@ -34,6 +34,13 @@ impl Report {
         self.calls.iter().rev().find_map(|call| call.answer.as_deref())
     }
 
+    /// Whether a worker has made the call through the OpenAI-compatible endpoint, whose session has counted it for the
+    /// tenant.
+    #[must_use]
+    pub fn is_from_endpoint(&self) -> bool {
+        matches!(&self.calls[..], [only] if only.charge.is_some_and(|charge| charge.pricing == Pricing::Endpoint))
+    }
+
     /// Drops the charges of its calls below feature level 5, as the replicas of release 0.4 do.
     pub(crate) fn fit_to(&mut self, shard: &ShardRow) {
         if !shard.has(Feature::Ledger) {
@@ -145,11 +152,14 @@ pub enum Pricing {
     Table = 2,
     /// A worker, which reported the cost itself.
     Reported = 3,
+    /// The session with which the OpenAI-compatible endpoint has answered a worker.
+    Endpoint = 4,
 }
 
 impl Pricing {
     /// All sources of prices.
-    pub const ALL: [Self; 4] = [Self::Unpriced, Self::Configured, Self::Table, Self::Reported];
+    pub const ALL: [Self; 5] =
+        [Self::Unpriced, Self::Configured, Self::Table, Self::Reported, Self::Endpoint];
 
     /// The name in the API.
     #[must_use]
@@ -159,6 +169,7 @@ impl Pricing {
             Self::Configured => "configured",
             Self::Table => "table",
             Self::Reported => "reported",
+            Self::Endpoint => "endpoint",
         }
     }
 }

@@ -134,6 +134,13 @@ pub enum Key {
     Outage(Timestamp),
     /// A call of a model, by its month and the fields of its [`ledger::CallCursor`].
     BilledCall(Month, String, Timestamp, u128, u64),
+    /// A session that the budget of a key has paused. This and the next two exist since feature level 5, and scans rely
+    /// on their order.
+    KeyPause(SessionId),
+    /// What a budget key has spent in this shard, by tenant and key.
+    KeySpend(String, String),
+    /// When that may have expired.
+    KeySpendTimer(Timestamp, String, String),
     /// A token. Scans rely on the order of this and the next.
     Token(crate::TokenId),
     /// Index of a tenant's tokens.
@@ -315,6 +322,8 @@ pub enum Row {
     TenantBudget(TenantBudget),
     /// Of [`Key::Spend`].
     Spend(Usage),
+    /// Of [`Key::KeySpend`].
+    KeySpend(Box<crate::KeySpendRow>),
     /// Of [`Key::LedgerHead`].
     LedgerHead(Arc<ledger::Head>),
     /// Of [`Key::LedgerSource`].

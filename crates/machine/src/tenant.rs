@@ -12,7 +12,7 @@ use ids::{SessionId, Timestamp};
 use crate::{
     Key, Outcome, Read, Row, Tables,
     apply::{Result, check_len},
-    limits, tally, token,
+    key_budget, limits, tally, token,
 };
 
 /// Something of which a tenant may have only so much. Tokens and cost are in its [`crate::TenantBudget`].
@@ -131,6 +131,8 @@ pub enum TenantUpdate {
     SetStatus(TenantStatus),
     /// Removes from any shard what no other command removes: some names of workflows and tokens, and an empty tally.
     Forget,
+    /// Removes from any shard what a budget key has spent. Since feature level 5.
+    ResetBudgetKey(String),
 }
 
 /// A tenant. Read it from shard 0.
@@ -153,7 +155,7 @@ pub fn tenant_rows(tables: &impl Read, limit: usize) -> Vec<(String, TenantRow)>
 
 /// The keys through which a tenant's data in a shard is found, each with a name for people.
 #[must_use]
-pub fn tenant_ranges(tenant: &str) -> [(&'static str, Range<Key>); 9] {
+pub fn tenant_ranges(tenant: &str) -> [(&'static str, Range<Key>); 10] {
     let range = |first: fn(String) -> Key| first(tenant.into())..first(format!("{tenant}\0"));
     [
         ("schedules", range(|tenant| Key::Schedule(tenant, String::new()))),
@@ -164,6 +166,7 @@ pub fn tenant_ranges(tenant: &str) -> [(&'static str, Range<Key>); 9] {
         ("workflows", range(|tenant| Key::Workflow(tenant, String::new()))),
         ("tokens", range(token::first_of)),
         ("versions", range(Key::Versions)),
+        ("budget keys", key_budget::keys_of(tenant)),
         ("tallies", range(Key::Tally)),
     ]
 }
@@ -186,11 +189,16 @@ pub(crate) fn update(
             }
         }
         TenantUpdate::SetStatus(_) => return Ok(Outcome::Done),
+        TenantUpdate::ResetBudgetKey(key) => {
+            key_budget::reset(tables, tenant, key);
+            return Ok(Outcome::Done);
+        }
         TenantUpdate::Forget => {
             let [from, to] =
                 [tenant.into(), format!("{tenant}\0")].map(|of| Key::Workflow(of, String::new()));
             tables.delete_ranges(core::slice::from_ref(&(from..to)), limits::SWEEP_ROWS_PER_COMMAND);
             token::remove_some(tables, tenant);
+            key_budget::remove_some(tables, tenant);
             tables.delete(&Key::Versions(tenant.into()));
             tally::remove_if_empty(tables, tenant);
             return Ok(Outcome::Done);

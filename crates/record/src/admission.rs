@@ -31,6 +31,7 @@ pub(super) fn encode(of: &Admission) -> Option<storage::Admission> {
         lock,
         delay_ms,
         fairness_key: of.fairness_key.clone(),
+        budgets: of.budgets.iter().map(super::key_budget::encode).collect(),
         fairness_weight: of.fairness_weight,
     })
 }
@@ -52,6 +53,7 @@ pub(super) fn decode(of: Option<storage::Admission>) -> Result<Admission, Error>
         delay_ms: of.delay_ms,
         lock,
         fairness_key: of.fairness_key,
+        budgets: of.budgets.into_iter().map(super::key_budget::decode).collect(),
         fairness_weight: of.fairness_weight,
     })
 }

@@ -25,6 +25,7 @@ pub(super) fn encode(history: &History) -> storage::SessionHistory {
         limits: Some(limits(&history.limits)),
         events: events.collect(),
         lock: history.lock.as_ref().map(lock),
+        budgets: history.budgets.iter().map(super::key_budget::encode).collect(),
         items: history
             .items
             .iter()
@@ -49,6 +50,7 @@ pub(super) fn decode(history: storage::SessionHistory) -> Result<History, Error>
         labels: to_labels(history.labels),
         limits: to_limits(history.limits),
         lock: history.lock.map(to_lock).transpose()?,
+        budgets: super::key_budget::decode_imported(history.budgets)?,
         events: events.into_iter().map(|(event, _)| event).collect(),
         items: items.collect::<Result<BTreeMap<StepId, Vec<Bytes>>, Error>>()?,
     })

@@ -66,6 +66,7 @@ fn encode_head(head: &HistoryHead) -> storage::HistoryHead {
         events: head.events,
         digest: digest(head.digest),
         lock: head.lock.as_ref().map(lock),
+        budgets: head.budgets.iter().map(super::key_budget::encode).collect(),
     }
 }
 
@@ -76,6 +77,7 @@ fn decode_head(head: Option<storage::HistoryHead>) -> Result<HistoryHead, Error>
         labels: to_labels(head.labels),
         limits: to_limits(head.limits),
         lock: head.lock.map(to_lock).transpose()?,
+        budgets: super::key_budget::decode_imported(head.budgets)?,
         definition: to_digest(&head.definition)?,
         events: head.events,
         digest: to_digest(&head.digest)?,

@@ -18,6 +18,7 @@ mod definition;
 mod event;
 mod history;
 mod import;
+mod key_budget;
 mod ledger;
 mod memory;
 mod names;

@@ -103,6 +103,7 @@ pub(super) fn encode(row: &Row, out: &mut Vec<u8>) {
         Row::Import(row) => seal(out, &import::encode_row(row)),
         Row::TenantBudget(budget) => seal(out, &spend::encode_budget(*budget)),
         Row::Spend(spent) => seal(out, &usage(*spent)),
+        Row::KeySpend(row) => seal(out, &crate::key_budget::encode_row(row)),
         Row::LedgerHead(head) => seal(out, &ledger::encode_head(head)),
         Row::LedgerSource(row) => seal(out, &ledger::encode_source(*row)),
         Row::Cell(row) => seal(out, &ledger::encode_cell_row(row)),
@@ -199,6 +200,7 @@ pub(super) fn decode(key: &Key, bytes: &[u8]) -> Result<Row, Error> {
         Key::Import(_) => Row::Import(Box::new(import::decode_row(unseal(bytes)?)?)),
         Key::TenantBudget(_) => Row::TenantBudget(spend::decode_budget(unseal(bytes)?)),
         Key::Spend(..) => Row::Spend(to_usage(Some(unseal(bytes)?))),
+        Key::KeySpend(..) => Row::KeySpend(Box::new(crate::key_budget::decode_row(unseal(bytes)?))),
         Key::LedgerHead => Row::LedgerHead(Arc::new(ledger::decode_head(unseal(bytes)?)?)),
         Key::LedgerSource(_) => Row::LedgerSource(ledger::decode_source(unseal(bytes)?)),
         Key::OpenCell(..) | Key::Cell(..) => Row::Cell(Arc::new(ledger::decode_cell_row(unseal(bytes)?)?)),
@@ -231,6 +233,8 @@ pub(super) fn decode(key: &Key, bytes: &[u8]) -> Result<Row, Error> {
         | Key::TenantToken(..)
         | Key::Expired(..)
         | Key::TenantPause(..)
+        | Key::KeyPause(_)
+        | Key::KeySpendTimer(..)
         | Key::Pinned(..)
         | Key::InboxCursor(..)
         | Key::Inbox(..) => {

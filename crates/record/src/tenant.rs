@@ -17,6 +17,7 @@ pub(super) fn encode_update(tenant: &str, update: &TenantUpdate) -> storage::Upd
         TenantUpdate::SetQuotas(changes) => Update::SetQuotas(encode_limits(changes.iter().copied())),
         TenantUpdate::SetStatus(status) => Update::SetStatus(encode_status(*status)),
         TenantUpdate::Forget => Update::Forget(Empty {}),
+        TenantUpdate::ResetBudgetKey(key) => Update::ResetBudgetKey(key.clone()),
     };
     storage::UpdateTenant { tenant: tenant.into(), update: Some(update) }
 }
@@ -26,6 +27,7 @@ pub(super) fn decode_update(message: storage::UpdateTenant) -> Result<Command, E
         Update::SetQuotas(changes) => TenantUpdate::SetQuotas(decode_limits(&changes)?),
         Update::SetStatus(status) => TenantUpdate::SetStatus(decode_status(status)?),
         Update::Forget(Empty {}) => TenantUpdate::Forget,
+        Update::ResetBudgetKey(key) => TenantUpdate::ResetBudgetKey(key),
     };
     Ok(Command::Tenant { tenant: message.tenant, update })
 }

@@ -88,6 +88,7 @@ pub(super) fn encode_child(child: &ChildStart) -> Box<storage::ChildStart> {
         input: child.input.clone(),
         labels: labels(&child.labels),
         branch: optional_u128(child.branch),
+        budget: child.budget.as_ref().map(super::key_budget::encode),
     })
 }
 
@@ -100,6 +101,7 @@ pub(super) fn decode_child(child: storage::ChildStart) -> Result<Box<ChildStart>
         input: child.input,
         labels: to_labels(child.labels),
         branch: to_optional_u128(&child.branch)?,
+        budget: child.budget.map(super::key_budget::decode),
     }))
 }
 

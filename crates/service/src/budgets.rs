@@ -5,17 +5,18 @@ use std::{collections::BTreeSet, sync::Arc};
 use api::{
     ApiError, Result,
     budgets::{BudgetList, SetBudgetRequest, TenantBalance},
+    error,
 };
 use consensus::Group;
 use ids::ShardId;
 use machine::{
-    Command, Key, Month, Read, TenantBudget, Usage, limits::NAME_BYTES_MAX, tenant_budget, tenant_spend,
-    tenants_with_budget, tenants_with_spend,
+    Command, Key, Month, Read, TenantBudget, TenantRow, Usage, limits::NAME_BYTES_MAX, read_tenant,
+    tenant_budget, tenant_ranges, tenant_spend, tenants_with_budget, tenants_with_spend,
 };
 use shares::Shares;
 use storage::{Latest, View};
 
-use crate::{errors, shards::Shards, world};
+use crate::{budget_keys::BudgetKeys, errors, shards::Shards, world};
 
 /// Which tenants to list.
 #[derive(Debug, Clone, Copy)]
@@ -40,6 +41,37 @@ impl Budgets {
     #[must_use]
     pub fn new(shards: Shards, shares: Arc<Shares>) -> Self {
         Self { shards, shares }
+    }
+
+    /// The budgets within tenants.
+    #[must_use]
+    pub fn keys(&self) -> BudgetKeys {
+        BudgetKeys { shards: self.shards.clone(), shares: Arc::clone(&self.shares) }
+    }
+
+    /// Refuses a name under which nothing is stored. Its budget would limit nobody, and look like a customer's.
+    ///
+    /// # Errors
+    ///
+    /// There is no such tenant, or a shard cannot be read.
+    pub async fn check_exists(&self, tenant: &str) -> Result<()> {
+        let views: Vec<_> = self.shards.read_all().await?.into_iter().map(Group::view).collect();
+        let exists = views.iter().any(|view| {
+            tenant_budget(view, tenant).is_some()
+                || read_tenant(view, tenant) != TenantRow::default()
+                || tenant_ranges(tenant)
+                    .iter()
+                    .any(|(_, keys)| !view.scan(&keys.start, &keys.end, 1).is_empty())
+        });
+        views.iter().try_for_each(View::check).map_err(errors::storage)?;
+        if exists {
+            return Ok(());
+        }
+        let detail = format!(
+            "there is no tenant {tenant:?}: for a new one, create its token first. For the budget of a customer, set \
+             `limits.per` in the workflow, or `budget_key` in the start"
+        );
+        Err(ApiError::new(error::NOT_FOUND, detail))
     }
 
     /// Lists spend and budgets, with everything that was acknowledged before.

@@ -11,7 +11,7 @@ use std::{
 use consensus::{Clock, Group, Groups, Node};
 use hashbrown::HashMap;
 use ids::{RegionId, ShardId};
-use machine::{Feature, Read as _};
+use machine::{Feature, KeySpend, Read as _};
 use mesh::Mesh;
 use parking_lot::Mutex;
 use tokio::{
@@ -26,6 +26,14 @@ use crate::{
 
 /// How often a request that waits looks at its limit, which may have been changed.
 const POLL: Duration = Duration::from_millis(200);
+
+/// What other regions have said about budget keys, with times since boot.
+#[derive(Debug, Default)]
+pub(crate) struct Heard {
+    /// By region, tenant and key.
+    pub(crate) answers: HashMap<(RegionId, String, String), (Duration, KeySpend)>,
+    pub(crate) silent_until: HashMap<RegionId, Duration>,
+}
 
 /// The shares of a node's region.
 pub struct Shares {
@@ -42,6 +50,7 @@ pub struct Shares {
     /// Begins the next round early.
     pub(crate) wanted: Notify,
     pub(crate) raised: watch::Sender<()>,
+    pub(crate) heard: Mutex<Heard>,
 }
 
 impl Shares {
@@ -59,6 +68,7 @@ impl Shares {
             acting_since: Mutex::default(),
             wanted: Notify::new(),
             raised: watch::Sender::new(()),
+            heard: Mutex::default(),
         }
     }
 
@@ -81,6 +91,11 @@ impl Shares {
 
     pub(crate) fn catalog(&self) -> Option<&Group> {
         self.groups.get(&ShardId(0))
+    }
+
+    pub(crate) fn other_regions(&self) -> Vec<RegionId> {
+        let Some(layout) = self.mesh.as_ref().map(|mesh| mesh.layout()) else { return Vec::new() };
+        layout.regions.keys().copied().filter(|region| *region != self.region).collect()
     }
 
     /// For how long this node has acted for its region, since it started or its cluster became the owner.

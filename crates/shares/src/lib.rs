@@ -13,8 +13,10 @@
 mod account;
 mod budgets;
 mod handle;
+mod keys;
 mod resource;
 mod rounds;
+mod spend_questions;
 pub mod wire;
 
 pub use account::{Ask, Full, Taken};

@@ -10,7 +10,7 @@ use machine::Key;
 
 /// For each queue of a shard, a range without stored rows. Buffered rows do not count.
 #[derive(Default)]
-pub(crate) struct EmptyRanges([Option<Range<Key>>; 7]);
+pub(crate) struct EmptyRanges([Option<Range<Key>>; 8]);
 
 /// The number of the queue that a key belongs to, if its table is one.
 fn queue_of(key: &Key) -> Option<usize> {
@@ -22,6 +22,7 @@ fn queue_of(key: &Key) -> Option<usize> {
         Key::ChunkTimer(..) => Some(4),
         Key::ConversationTimer(..) => Some(5),
         Key::IdempotencyTimer(..) => Some(6),
+        Key::KeySpendTimer(..) => Some(7),
         _ => None,
     }
 }

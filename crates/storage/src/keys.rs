@@ -71,6 +71,9 @@ enum Tag {
     Cell = 52,
     Outage = 53,
     BilledCall = 54,
+    KeyPause = 60,
+    KeySpend = 61,
+    KeySpendTimer = 62,
     Token = 210,
     TenantToken = 211,
     Tenant = 220,
@@ -233,6 +236,11 @@ pub(crate) fn append_key(out: &mut Vec<u8>, key: &Key) {
             out.tag(Tag::BilledCall).number(month.0).text(tenant);
             out.number(at.0).raw(&origin.to_be_bytes()).number(*number)
         }
+        Key::KeyPause(id) => out.tag(Tag::KeyPause).session(*id),
+        Key::KeySpend(tenant, key) => out.tag(Tag::KeySpend).text(tenant).text(key),
+        Key::KeySpendTimer(at, tenant, key) => {
+            out.tag(Tag::KeySpendTimer).number(at.0).text(tenant).text(key)
+        }
         Key::Token(id) => out.tag(Tag::Token).number(id.0),
         Key::TenantToken(tenant, id) => out.tag(Tag::TenantToken).text(tenant).number(id.0),
         Key::Tenant(tenant) => out.tag(Tag::Tenant).text(tenant),
@@ -357,6 +365,9 @@ pub fn decode_key(bytes: &[u8]) -> Option<Key> {
             let (month, tenant, at) = (Month(read.number()?), read.text()?, Timestamp(read.number()?));
             Key::BilledCall(month, tenant, at, u128::from_be_bytes(read.take()?), read.number()?)
         }
+        60 => Key::KeyPause(read.session()?),
+        61 => Key::KeySpend(read.text()?, read.text()?),
+        62 => Key::KeySpendTimer(Timestamp(read.number()?), read.text()?, read.text()?),
         210 => Key::Token(machine::TokenId(read.number()?)),
         211 => Key::TenantToken(read.text()?, machine::TokenId(read.number()?)),
         220 => Key::Tenant(read.text()?),

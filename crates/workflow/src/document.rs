@@ -122,6 +122,8 @@ pub(crate) struct Limits {
     pub(crate) size: Option<Text>,
     pub(crate) on_exceeded: Option<OnExceeded>,
     pub(crate) decide_within: Option<Text>,
+    pub(crate) per: Option<Text>,
+    pub(crate) period: Option<Text>,
 }
 
 impl Read for Limits {
@@ -136,6 +138,8 @@ impl Read for Limits {
             size: fields.optional("size"),
             on_exceeded: fields.optional("on_exceeded"),
             decide_within: fields.optional("decide_within"),
+            per: fields.optional("per"),
+            period: fields.optional("period"),
         };
         if let Some(within) = &limits.decide_within
             && limits.on_exceeded != Some(OnExceeded::Pause)

@@ -265,6 +265,8 @@ pub struct Declared {
     pub durability: Option<Durability>,
     /// The lock, priority and fairness of its sessions, unless a request says otherwise.
     pub admission: DeclaredAdmission,
+    /// The budget that its sessions share by a key.
+    pub budget: Option<crate::DeclaredBudget>,
     /// The endpoints that offer it.
     pub expose: Vec<Exposure>,
 }
@@ -299,7 +301,9 @@ pub fn declared(source: &str) -> Declared {
     let description =
         document::field::<Text>(&tree, reader, "description").map(|text| text.value).unwrap_or_default();
     let Exposures(expose) = document::field(&tree, reader, "expose").unwrap_or_default();
-    Declared { description, inputs, durability, admission: admission.declared(hold_ms), expose }
+    let limits = document::field::<document::Limits>(&tree, reader, "limits");
+    let budget = limits.and_then(|limits| limits.key_budget());
+    Declared { description, inputs, durability, admission: admission.declared(hold_ms), budget, expose }
 }
 
 #[cfg(test)]

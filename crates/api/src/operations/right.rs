@@ -47,7 +47,7 @@ rights! {
     SessionsRetry = "sessions.retry", Tenant, "Retry failed sessions.";
     SessionsFork = "sessions.fork", Tenant, "Fork sessions, with the approvals that they have had.";
     SessionsApprove = "sessions.approve", Tenant, "Approve and reject steps.";
-    SessionsResume = "sessions.resume", Tenant, "Raise the budget of a session.";
+    SessionsResume = "sessions.resume", Tenant, "Raise the budget of a session or a key, and reset a key.";
     SessionsDelete = "sessions.delete", Tenant, "Delete sessions.";
     SessionsExport = "sessions.export", Tenant, "Export histories, also those that a takeover has orphaned.";
     SessionsImport = "sessions.import", Tenant, "Import histories, together with `workflows.apply`.";
@@ -64,7 +64,7 @@ rights! {
     QueuesWork = "queues.work", Tenant, "Serve queues as a worker.";
     CacheClear = "cache.clear", Tenant, "Clear the tenant's cached answers of models.";
     SlaRead = "sla.read", Tenant, "Read the tenant's service levels.";
-    QuotasRead = "quotas.read", Tenant, "Read the tenant's quotas, budget and use.";
+    QuotasRead = "quotas.read", Tenant, "Read the tenant's quotas, budgets and use.";
     TokensRead = "tokens.read", Tenant, "List the tenant's tokens.";
     TokensWrite = "tokens.write", Tenant, "Create and revoke the tenant's tokens, with no more rights than one's own.";
     TenantsRead = "tenants.read", Cluster, "Read the quotas, budgets, service levels and tokens of all tenants.";

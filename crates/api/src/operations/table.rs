@@ -322,6 +322,12 @@ operations! {
     RemoveBudget: Api, TenantsWrite,
         http(DELETE "/v1/budgets/{tenant}", Everywhere, Idempotent, Counted);
 
+    // The budgets of a tenant's keys. The region that gets a reset passes it on to the others.
+    ListBudgetKeys: Api, QuotasRead,
+        http(GET "/v1/budget-keys", Merged, Read, Counted);
+    ResetBudgetKey: Api, SessionsResume,
+        http(DELETE "/v1/budget-keys", Nearest, Idempotent, Counted);
+
     // The quotas and the status of tenants.
     GetTenant: Api, QuotasRead,
         http(GET "/v1/tenant", Merged, Read, Counted);

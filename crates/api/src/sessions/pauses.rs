@@ -18,11 +18,12 @@ pub struct Pause {
     pub pause: u64,
     /// The limit that is reached: `steps`, `iterations`, `tokens`, `cost` or `duration`. With `parent`, the session
     /// goes on when its parent does. With `tenant_cost` and `tenant_tokens`, it goes on next month, or when an
-    /// administrator raises the budget of its tenant. Later releases may add reasons.
+    /// administrator raises the budget of its tenant. With `key_cost` and `key_tokens`, it goes on once its budget
+    /// key has room again, and a raise adds to that key for a period. Later releases may add reasons.
     pub reason: String,
     /// The limit. A cost is in millionths of a US dollar, and a duration in milliseconds.
     pub limit: u64,
-    /// What the session and its descendants, or its tenant, had spent of it when the pause began.
+    /// What the session and its descendants, its key or its tenant had spent of it when the pause began.
     pub spent: u64,
     /// When the pause began.
     pub since: Text<Timestamp>,

@@ -145,6 +145,9 @@ pub struct Session {
     pub steps: Vec<Step>,
     /// Whether the session has more than 1,000 steps, of which only the first 1,000 are listed.
     pub steps_truncated: bool,
+    /// The budget keys that its calls count for, the outermost first. Absent if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub budget_keys: Vec<String>,
     /// Only with `consistency=stale`: the time of the latest change to the session's shard that the node has. Later
     /// changes are missing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -241,7 +244,8 @@ pub struct Charge {
     pub tokens_reasoning: u64,
     /// The cost, in millionths of a US dollar.
     pub cost_microusd: u64,
-    /// The source of the price: none, the configuration, the built-in table, or a worker.
+    /// The source of the price: none, the configuration, the built-in table, or a worker. With `endpoint`, a worker has
+    /// called the OpenAI-compatible endpoint, under whose session the tenant's cost has the call.
     #[schemars(extend("enum" = Pricing::ALL.map(Pricing::name)))]
     pub pricing: Cow<'static, str>,
     /// Whether some counts are estimates because the provider did not report them.

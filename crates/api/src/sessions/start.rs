@@ -123,6 +123,17 @@ pub struct StartRequest {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(skip)]
     pub deadline: Option<Value>,
+    /// A key, such as a customer, for which the calls of the session and its children count. `budget.tokens` and
+    /// `budget.cost_microusd` then limit what all sessions with this key spend together. It replaces the key of the
+    /// workflow's `limits.per`, of whose limits the lower counts. Without any limit, the calls are only counted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = limits::NAME_BYTES_MAX))]
+    pub budget_key: Option<String>,
+    /// For how long a call counts for `budget_key`, in milliseconds: a second to 3660 days. By default the workflow's
+    /// `limits.period`, or else the rest of the calendar month in UTC.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1_000, max = 316_224_000_000_u64))]
+    pub budget_period_ms: Option<WholeNumber>,
     /// Limits on what the session may use.
     #[serde(default, deserialize_with = "Budget::from_object", skip_serializing_if = "Option::is_none")]
     pub budget: Option<Budget>,

@@ -106,11 +106,16 @@ pub(super) fn is_tenant_budget(pause: &Pause) -> bool {
 /// The name of the limit of a pause as `--raise` takes it, what was spent, and the limit.
 pub(super) fn figures(pause: &Pause) -> [String; 3] {
     let [spent, limit] = [pause.spent, pause.limit].map(|number| match pause.reason.as_str() {
-        "cost" | PauseReason::TENANT_COST => dollars(number),
+        "cost" | PauseReason::TENANT_COST | PauseReason::KEY_COST => dollars(number),
         "duration" => format!("{number}ms"),
         _ => number.to_string(),
     });
-    [if pause.reason == "cost" { "cost_usd".to_owned() } else { text(&pause.reason) }, spent, limit]
+    let name = match pause.reason.as_str() {
+        "cost" | PauseReason::KEY_COST => "cost_usd".to_owned(),
+        PauseReason::KEY_TOKENS => "tokens".to_owned(),
+        _ => text(&pause.reason),
+    };
+    [name, spent, limit]
 }
 
 /// Why a session is paused, and what to do.
@@ -120,8 +125,10 @@ pub(super) fn explain(pause: &Pause) -> String {
     if is_tenant_budget(pause) {
         return format!("paused at the monthly limit {name}, with {spent} of {limit} spent: {TENANT_ADVICE}");
     }
+    let is_key = [PauseReason::KEY_COST, PauseReason::KEY_TOKENS].contains(&pause.reason.as_str());
+    let whose = if is_key { "its budget key's" } else { "its" };
     format!(
-        "paused at its limit of {name}: {spent} of {limit} spent. \
+        "paused at {whose} limit of {name}: {spent} of {limit} spent. \
          `orchestra sessions resume ID --raise {name}=AMOUNT --pause {}` lets it go on, until {until}",
         pause.pause
     )

@@ -129,6 +129,14 @@ pub(crate) struct StartArgs {
     idempotency_key: Option<String>,
     #[command(flatten)]
     budget: BudgetArgs,
+    /// A key, such as a customer, for which the calls count. The tokens and cost_usd of `--budget` then limit what all
+    /// sessions with this key spend together.
+    #[arg(long, value_name = "KEY")]
+    budget_key: Option<String>,
+    /// For how long a call counts for the key, such as 30d; by default what the workflow says, or else the rest of the
+    /// calendar month.
+    #[arg(long, value_name = "DURATION", value_parser = duration, requires = "budget_key")]
+    budget_period: Option<u64>,
     #[command(flatten)]
     pub(super) remote: Remote,
 }
@@ -264,6 +272,8 @@ async fn request(args: &StartArgs, client: &Client, input: Value) -> anyhow::Res
         delay_ms: args.delay.map(WholeNumber::from),
         start_at: args.start_at.clone(),
         budget: args.budget.budget()?,
+        budget_key: args.budget_key.clone(),
+        budget_period_ms: args.budget_period.map(WholeNumber::from),
         ..StartRequest::default()
     })
 }

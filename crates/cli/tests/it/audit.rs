@@ -146,7 +146,7 @@ async fn every_action_and_denial_leaves_exactly_one_row_in_both_apis() {
     assert_eq!(named, expected);
 
     let after = format!("&after={}", all.as_array().unwrap().last().unwrap()["seq"]);
-    node.send(node.request(Method::PUT, "/v1/budgets/a").json(&json!({"tokens": 7}))).await;
+    node.send(node.request(Method::PUT, "/v1/budgets/USER").json(&json!({"tokens": 7}))).await;
     node.start_inline(&json!({"name": "w", "steps": [{"id": "a", "value": "1"}]}), &json!({})).await;
     let url = format!("{}/v1/budgets/a", node.node.url());
     http.delete(url).bearer_auth(token("USER")).send().await.unwrap();
@@ -164,7 +164,7 @@ async fn every_action_and_denial_leaves_exactly_one_row_in_both_apis() {
     };
     let expected = [
         json!(["ListAuditLog", "ADMIN_0", null, false]),
-        json!(["SetBudget", "ADMIN_0", "a", false]),
+        json!(["SetBudget", "ADMIN_0", "USER", false]),
         json!(["RemoveBudget", "USER", "a", true]),
         json!(["DeleteSchedule", "USER", "nightly", false]),
         json!(["DeleteSchedule", null, null, true]),
@@ -233,7 +233,7 @@ async fn audit_verify_names_a_changed_a_removed_and_an_added_row() {
     let mut cluster = cluster(temp.path(), &addresses(1), "[node]\nshards = 1\n").await;
     let url = cluster.url(0);
     for tokens in 1..8 {
-        send(Method::PUT, format!("{url}/v1/budgets/a"), &json!({"tokens": tokens})).await;
+        send(Method::PUT, format!("{url}/v1/budgets/default"), &json!({"tokens": tokens})).await;
     }
     until_chained(&url, "SetBudget").await;
     let (code, text) = audit(&url, &["verify", "--cluster"]);
@@ -332,7 +332,7 @@ async fn the_audit_log_works_through_a_router_and_follows_a_takeover() {
         reqwest::get(format!("{}/v1/sessions", router.url())).await.ok()?.status().is_success().then_some(())
     });
     serving.await.unwrap();
-    send(Method::PUT, format!("{}/v1/budgets/a", router.url()), &json!({"tokens": 1})).await;
+    send(Method::PUT, format!("{}/v1/budgets/default", router.url()), &json!({"tokens": 1})).await;
     let set = until_chained(&router.url(), "SetBudget").await;
     assert_eq!(until_chained(&standby.url(0), "SetBudget").await, set);
 

@@ -107,6 +107,7 @@ async fn part(task: &Task, op: &Value, calls: &Calls) -> Result<Value, DetailedF
             input_tokens,
             output_tokens,
             cost_microusd,
+            response_id: usage["response_id"].as_str().unwrap_or_default().to_owned(),
             ..Default::default()
         })?;
     }

@@ -146,3 +146,109 @@ async fn a_worker_is_stopped_after_a_call_without_a_price() {
     assert_eq!(node.until(&id, &["completed", "failed"]).await["error"]["code"], "no_price");
     assert_eq!(*parts.lock().unwrap(), ["free", "unpriced"]);
 }
+
+fn per_customer(limits: &Value, step: &Value) -> Value {
+    let mut limits = limits.clone();
+    limits["per"] = json!("{{ input.customer }}");
+    json!({"name": "w", "limits": limits, "steps": [step]})
+}
+
+async fn key_balance(node: &Fixture, key: &str) -> Value {
+    node.get(&format!("/v1/budget-keys?key={key}")).await.1["keys"][0].take()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_sessions_of_a_key_share_its_limit() {
+    let (node, calls) = node().await;
+    let workflow = per_customer(&json!({"cost_usd": 0.025, "period": "30d"}), &ask("plain"));
+    let start = async |customer: &str| node.start_inline(&workflow, &json!({"customer": customer})).await;
+    let mut ended = Vec::new();
+    for id in futures_util::future::join_all(["a", "a", "a", "a", "a", "b"].map(&start)).await {
+        ended.push(node.until(&id, &["completed", "failed"]).await);
+    }
+    ended.retain(|session| session["error"]["code"] == "limit_key_cost");
+    assert_eq!((ended.len(), calls.load(SeqCst)), (2, 4));
+    assert_eq!(ended[0]["budget_keys"], json!(["a"]));
+
+    let (_, page) = node.get("/v1/budget-keys?limit=1").await;
+    let shown =
+        json!([page["keys"][0]["spent"]["cost_microusd"], page["keys"][0]["exceeded"], page["next_cursor"]]);
+    assert_eq!(shown, json!([30_000, true, "a"]));
+    assert_eq!(node.get("/v1/budget-keys?cursor=a").await.1["keys"][0]["spent"]["tokens"], 1_000);
+
+    let id = ended[0]["id"].as_str().unwrap();
+    node.post(&format!("/v1/sessions/{id}/resume"), &json!({"raise": {"cost_microusd": 10_000}})).await;
+    node.until(id, &["completed"]).await;
+    assert_eq!(key_balance(&node, "a").await["raised"]["cost_microusd"], 10_000);
+
+    let unpriced = per_customer(&json!({"cost_usd": 1}), &ask("unpriced"));
+    let id = node.start_inline(&unpriced, &json!({"customer": "c"})).await;
+    assert_eq!(node.until(&id, &["completed", "failed"]).await["error"]["code"], "no_price");
+    let (status, refusal) = node.post("/v1/sessions", &json!({"workflow": workflow, "input": {}})).await;
+    assert!(
+        status.is_client_error() && refusal["detail"].as_str().unwrap().contains("limits.per"),
+        "{refusal}"
+    );
+    let budget = node.request(Method::PUT, "/v1/budgets/a").json(&json!({"tokens": 1}));
+    assert_eq!(node.send(budget).await.0, StatusCode::NOT_FOUND, "a key is no tenant");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_worker_gets_no_task_of_a_spent_key_until_that_has_room() {
+    let (node, _) = node().await;
+    let parts = serve_programs(options(&node, "q"));
+    let start = async |program: Value| {
+        let budget = json!({"tokens": 10, "on_exceeded": "pause"});
+        let start = json!({"queue": "q", "input": program, "budget_key": "c1", "budget": budget});
+        let id = node.post("/v1/sessions", &start).await.1["id"].as_str().unwrap().to_owned();
+        let paused = wait_until("the pause", TIMEOUT, async || {
+            let (_, session) = node.get(&format!("/v1/sessions/{id}")).await;
+            (session["paused"]["reason"] == "key_tokens").then_some(())
+        });
+        paused.await.unwrap();
+        id
+    };
+    let usage = json!({"provider": "p", "model": "plain", "input_tokens": 9, "output_tokens": 9});
+    let ids =
+        [start(json!([{"run": "first", "usage": usage}])).await, start(json!([{"run": "second"}])).await];
+    assert_eq!(*parts.lock().unwrap(), ["first"]);
+    assert_eq!(node.send(node.request(Method::DELETE, "/v1/budget-keys?key=c1")).await.0, StatusCode::OK);
+    for id in ids {
+        node.until(&id, &["completed"]).await;
+    }
+    assert_eq!(*parts.lock().unwrap(), ["first", "second"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_child_adds_the_key_of_its_workflow_to_that_of_its_parent() {
+    let (node, _) = node().await;
+    let source = per_customer(&json!({"tokens": 5_000}), &ask("plain")).to_string();
+    let apply = node.request(Method::POST, "/v1/workflows").body(source);
+    assert!(node.send(apply.header("content-type", "application/yaml")).await.0.is_success());
+    let parent =
+        json!({"name": "parent", "steps": [{"id": "a", "child": {"workflow": "w", "input": "input"}}]});
+    let start = json!({"workflow": parent, "input": {"customer": "ann"}, "budget_key": "team"});
+    node.until(node.post("/v1/sessions", &start).await.1["id"].as_str().unwrap(), &["completed"]).await;
+    for key in ["ann", "team"] {
+        assert_eq!(key_balance(&node, key).await["spent"]["tokens"], 1_000, "{key}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_call_of_a_worker_through_the_endpoint_counts_once() {
+    let (node, _) = node().await;
+    let _parts = serve_programs(options(&node, "q"));
+    let request = json!({"model": "plain", "messages": [{"role": "user", "content": "Hello."}]});
+    let (_, completion) = node.post("/v1/chat/completions", &request).await;
+    // The worker knows only the role, which has no price.
+    let usage = json!({"provider": "openai", "model": "role", "input_tokens": 900, "output_tokens": 100,
+        "response_id": completion["id"]});
+    let start = json!({"queue": "q", "input": [{"run": "model", "usage": usage}], "budget_key": "c1",
+        "budget": {"cost_microusd": 1_000_000}});
+    let (_, started) = node.post("/v1/sessions", &start).await;
+    let session = node.until(started["id"].as_str().unwrap(), &["completed"]).await;
+    let spent = json!({"cost_microusd": 10_000, "tokens": 1_000});
+    assert_eq!(node.get("/v1/budgets").await.1["budgets"][0]["spent"], spent);
+    assert_eq!(key_balance(&node, "c1").await["spent"], spent);
+    assert_eq!(session["usage"]["cost_microusd"], 10_000);
+}

@@ -54,6 +54,7 @@ fn frees_space(command: &Command) -> bool {
         | Command::Schedule { update: ScheduleUpdate::Remove, .. }
         | Command::LimitQueue { limit: None, .. }
         | Command::Tenant { update: TenantUpdate::SetStatus(TenantStatus::Deleting) | TenantUpdate::Forget, .. }
+        | Command::Tenant { update: TenantUpdate::ResetBudgetKey(_), .. }
         // Expiry.
         | Command::FireTimers
         // Only a session that has ended can be deleted.

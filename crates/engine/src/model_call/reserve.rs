@@ -1,14 +1,15 @@
 //! The second stage: reserves a call with its budgets, and again before each further model of its chain.
 //!
-//! The sessions of the tree come first, and then the tenant. The job's bill keeps the reservations until the shard has
-//! recorded what the call has used.
+//! The sessions of the tree come first, then the budget keys, and then the tenant. The job's bill keeps the
+//! reservations until the shard has recorded what the call has used.
 
-use std::pin::pin;
+use std::{future::ready, pin::pin};
 
 use futures_util::{FutureExt as _, future::BoxFuture};
 use ids::SessionId;
 use machine::{
-    Call, Command, Failure, FailureClass, Feature, OnExceeded, PauseReason, Read as _, SessionUsage, Usage,
+    Call, Command, Failure, FailureClass, Feature, KeyBudget, OnExceeded, PauseReason, Read as _,
+    SessionUsage, Usage,
 };
 use providers::Supervisor;
 
@@ -16,6 +17,7 @@ use super::embedding;
 use crate::{
     bill::without,
     job::{Job, REPROPOSE_PAUSE, StepRows},
+    key_budgets::{self, Refused},
     permits::Permit,
     reservations::{Budget, Denial},
     spend,
@@ -30,6 +32,8 @@ pub(super) struct Claim {
     is_limited: bool,
     /// The tenant, unless it is known to have no budget.
     tenant: Option<String>,
+    /// The tenant and the budgets of its keys, if any of them has a limit.
+    keys: Option<(String, Vec<KeyBudget>)>,
     /// Whether any of the limits is one of cost.
     pub(super) needs_price: bool,
 }
@@ -39,11 +43,14 @@ impl Claim {
     pub(super) fn read(job: &Job, rows: &StepRows<'_>) -> Self {
         let (session, services) = (rows.session, &job.context.services);
         let budget = spend::budget(&services.groups, &session.tenant);
+        let keys = &session.admission.budgets;
         Self {
             estimate: Usage::default(),
             is_limited: session.is_guarded() || session.limits.tokens > 0 || session.limits.cost_microusd > 0,
             tenant: (!matches!(budget, Ok(None))).then(|| session.tenant.clone()),
+            keys: keys.iter().any(|key| key.limits.are_set()).then(|| (session.tenant.clone(), keys.clone())),
             needs_price: session.limits.cost_microusd > 0
+                || keys.iter().any(|key| key.limits.cost_microusd > 0)
                 || session.ancestors(rows.view).iter().any(|(_, row)| row.limits.cost_microusd > 0)
                 || matches!(budget, Ok(Some(budget)) if budget.cost_microusd > 0),
         }
@@ -51,7 +58,7 @@ impl Claim {
 
     /// Whether the call is subject to any budget.
     pub(super) fn has_budgets(&self) -> bool {
-        self.is_limited || self.tenant.is_some()
+        self.is_limited || self.keys.is_some() || self.tenant.is_some()
     }
 }
 
@@ -98,6 +105,13 @@ async fn reserve_with_all(job: &Job, claim: &Claim) -> Verdict {
     }
     let verdict =
         if claim.is_limited { reserve_for_session(job, claim.estimate).await } else { Verdict::Allowed };
+    if let (Verdict::Allowed, Some((tenant, keys))) = (&verdict, &claim.keys) {
+        match Box::pin(key_budgets::reserve(job, tenant, keys, claim.estimate)).await {
+            Some(Refused::Stopped(failure)) => return Verdict::Stopped(failure),
+            Some(Refused::Withdrawn) => return Verdict::Withdrawn,
+            None => {}
+        }
+    }
     match (verdict, &claim.tenant) {
         (Verdict::Allowed, Some(tenant)) => reserve_for_tenant(job, tenant, claim.estimate).await,
         (verdict, _) => verdict,
@@ -144,9 +158,9 @@ fn session_budgets(job: &Job) -> Result<Vec<Budget>, Denial> {
 /// Waits until the tenant's budget has room for a call, or has none left.
 async fn reserve_for_tenant(job: &Job, tenant: &str, estimate: Usage) -> Verdict {
     let (services, group) = (&job.context.services, &job.context.group);
-    let (account, shares) = (services.tenants.account(tenant), services.workers.shares());
+    let (account, shares) = (services.tenants.account(tenant, ""), services.workers.shares());
     let mut reserving = pin!(async {
-        let here = account.reserve(estimate, || shares.balance(group, tenant)).await?;
+        let here = account.reserve(estimate, || ready(shares.balance(group, tenant))).await?;
         Box::pin(shares.reserve_call(group, tenant, estimate)).await.map(|in_region| (here, in_region))
     });
     let at_once = reserving.as_mut().now_or_never();
@@ -235,7 +249,7 @@ impl Supervisor for Attempt<'_> {
                 }
             });
         }
-        Box::pin(std::future::ready(Ok(())))
+        Box::pin(ready(Ok(())))
     }
 
     fn begin(&self) -> bool {

@@ -16,7 +16,7 @@ use workflow::{Declared, Inputs, Use, payload::Payload};
 use crate::{
     catalog::{self, Callee},
     job::{Job, StepRows},
-    outbound,
+    key_budgets, outbound,
     outcome::{Plan, completed, permanent},
     permits::Permit,
     texts,
@@ -35,6 +35,8 @@ pub(super) struct Origin {
     descendants: usize,
     /// The key of the step, from which those of its children follow; `None` before feature level 5.
     key: Option<String>,
+    /// Its innermost budget key.
+    budget_key: Option<String>,
 }
 
 impl Origin {
@@ -48,6 +50,7 @@ impl Origin {
         Ok(Self {
             key: rows.view.shard().has(Feature::LastingEffects).then(key).transpose()?,
             tenant: rows.session.tenant.clone(),
+            budget_key: rows.session.admission.budgets.last().map(|budget| budget.key.clone()),
             durability: rows.session.durability,
             depth: ancestors.len(),
             descendants: root.tree.as_ref().map_or(0, |tree| tree.descendants as usize),
@@ -57,6 +60,20 @@ impl Origin {
     /// The branch of a child's keys. `wait` tells the children of one task apart.
     pub(super) fn branch(&self, wait: &str, workflow: &str) -> u128 {
         self.key.as_ref().map_or(0, |key| machine::hash(&[key, wait, workflow]))
+    }
+
+    /// Gives a child the budget that its workflow declares.
+    pub(super) async fn add_budget(
+        &self,
+        job: &Job,
+        (declared, definition): (&Declared, &Definition),
+        child: &mut ChildStart,
+    ) -> Result<(), Failure> {
+        if let Some(declared) = &declared.budget {
+            let given = (&child.input, self.budget_key.as_deref());
+            child.budget = Some(Box::pin(key_budgets::of_child(job, (declared, definition), given)).await?);
+        }
+        Ok(())
     }
 
     pub(super) fn check(&self, workflow: &str, declared: &Declared) -> Result<(), Failure> {
@@ -118,8 +135,9 @@ pub(super) async fn run_child(
             complete_input(workflow, &declared.inputs, input)?
         }
     };
-    let (started_at, child) =
+    let (started_at, mut child) =
         child_start(job, (workflow, version, &definition), (input, origin.branch("", workflow)), trace);
+    origin.add_budget(job, (&declared, &definition), &mut child).await?;
     let resolution = Resolution::Child(Box::new(child.clone()));
     propose_child(job, &origin, (child.session, &definition), started_at, resolution).await?;
     Ok(Plan::Gone)
@@ -141,6 +159,7 @@ pub(super) fn child_start(
         input,
         labels: vec![(TRACE_LABEL.to_owned(), trace.of_step(step, dispatch).to_string())],
         branch,
+        budget: None,
     };
     (now, child)
 }

@@ -14,7 +14,7 @@ use std::{mem::take, sync::Arc};
 
 use bytes::Bytes;
 use ids::TraceContext;
-use machine::{Definition, Failure, FailureClass, NodeKind, Resolution, StepDetail};
+use machine::{Definition, Failure, FailureClass, KeyBudget, NodeKind, Resolution, StepDetail};
 use workers::Rank;
 use workflow::{Spec, Task, Use};
 
@@ -22,8 +22,9 @@ pub(crate) use self::memory::memory_texts;
 pub use self::memory::{best_that_fit, read_record};
 use crate::{
     job::Job,
+    key_budgets::{self, Refused},
     model_call, outbound,
-    outcome::Plan,
+    outcome::{Plan, failed},
     permits::Permit,
     texts,
     values::{self, saved::Journal},
@@ -56,6 +57,7 @@ struct TaskInfo {
     version: String,
     /// Set if it has yet to begin its turn in a conversation.
     turn: Option<workflow::ConversationSettings>,
+    budgets: Vec<KeyBudget>,
 }
 
 /// Does the leader's part of the step, and returns what is left to do.
@@ -86,7 +88,17 @@ fn step_info(job: &Job) -> Result<Option<StepInfo>, Failure> {
             let journal = rows.values.journal(rows.row.detail)?;
             let idempotency_key = rows.values.task_key(rows.session, step, journal.renewal.as_ref())?;
             let turn = spec.as_ref().ok().and_then(|spec| turn::to_begin(rows, spec));
-            Ok::<_, values::Error>(TaskInfo { tenant, path, idempotency_key, journal, turn, rank, version })
+            let budgets = rows.session.admission.budgets.clone();
+            Ok::<_, values::Error>(TaskInfo {
+                tenant,
+                path,
+                idempotency_key,
+                journal,
+                turn,
+                rank,
+                version,
+                budgets,
+            })
         };
         Ok(StepInfo {
             stored: text.and_then(|text| rows.values.stored(step.scope, text)),
@@ -141,6 +153,16 @@ async fn plan_with(job: &Job, info: StepInfo, permit: &mut Permit<'_>) -> Result
                 && let Some(plan) = task::reuse_call(job)?
             {
                 return Ok(plan);
+            }
+            if let Some(TaskInfo { tenant, budgets, .. }) =
+                task.as_ref().filter(|task| !task.budgets.is_empty())
+            {
+                let mut checking = Box::pin(key_budgets::check_task(job, tenant, budgets));
+                match permit.released_if_pending(checking.as_mut()).await {
+                    Some(Refused::Stopped(failure)) => return Ok(Plan::Resolved(failed(failure))),
+                    Some(Refused::Withdrawn) => return Ok(Plan::Withdrawn),
+                    None => {}
+                }
             }
             let mut task = task;
             if let Some(settings) = task.as_ref().and_then(|task| task.turn) {

@@ -147,12 +147,13 @@ async fn open_child(
     let Callee { definition, declared, version } = find_callee(job, &origin.tenant, call).await?;
     origin.check(workflow, &declared)?;
     let input = complete_input(workflow, &declared.inputs, input)?;
-    let (_, child) = child::child_start(
+    let (_, mut child) = child::child_start(
         job,
         (workflow, version, &definition),
         (input, origin.branch(&wait.name, workflow)),
         *trace,
     );
+    origin.add_budget(job, (&declared, &definition), &mut child).await?;
     let id = child.session;
     let wait = NewWait { kind: WaitKind::Child(id), title: workflow.clone(), ..wait };
     let resolution = Resolution::Opened(Box::new(Opening { wait, child: Some(child) }));

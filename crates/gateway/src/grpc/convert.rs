@@ -66,6 +66,8 @@ pub(super) fn parse_start(
         start_at: optional(request.start_at),
         fairness_key: optional(request.fairness_key),
         fairness_weight: number(request.fairness_weight.into()),
+        budget_key: request.budget_key,
+        budget_period_ms: request.budget_period_ms,
     };
     Ok(Start {
         workflow,

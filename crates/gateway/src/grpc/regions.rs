@@ -47,6 +47,9 @@ impl RegionService for Service {
             Some(region_question::Body::Names(question)) => region_answer::Body::Names(
                 service::answer_names(&gateway.memory, &gateway.schedules, question).await?,
             ),
+            Some(region_question::Body::Spend(question)) => {
+                region_answer::Body::Spend(gateway.budgets.keys().answer(question).await?)
+            }
             None => return Err(Status::unimplemented("the question is of a later release")),
         };
         Ok(Response::new(RegionAnswer { body: Some(body) }))

@@ -1,9 +1,10 @@
-//! Routes of the budgets of tenants.
+//! Routes of the budgets of tenants and of keys.
 
 use std::sync::Arc;
 
 use api::{
     ApiError, Done, Right,
+    budget_keys::{BudgetKeyPage, KeyQuery, KeysQuery},
     budgets::{BudgetList, BudgetQuery, SetBudgetRequest},
 };
 use axum::extract::{Path, Query, State, rejection::QueryRejection};
@@ -33,6 +34,9 @@ pub(super) async fn set(
     body: Body,
 ) -> Result<Json<Done>, ApiError> {
     let request: SetBudgetRequest = parse(body)?;
+    if !gateway.tokens.may_name(&tenant) {
+        gateway.budgets.check_exists(&tenant).await?;
+    }
     gateway.budgets.change(tenant, &request).await?;
     Ok(Json(Done {}))
 }
@@ -43,5 +47,26 @@ pub(super) async fn remove(
     Path(tenant): Path<String>,
 ) -> Result<Json<Done>, ApiError> {
     gateway.budgets.set(tenant, None).await?;
+    Ok(Json(Done {}))
+}
+
+/// What the keys of the caller's tenant have spent.
+pub(super) async fn list_keys(
+    State(gateway): State<Arc<Gateway>>,
+    Caller(caller): Caller,
+    query: Result<Query<KeysQuery>, QueryRejection>,
+) -> Result<Json<BudgetKeyPage>, ApiError> {
+    let Query(query) = query?;
+    Ok(Json(gateway.budgets.keys().list(&caller.tenant, query).await?))
+}
+
+/// Removes what a key has spent.
+pub(super) async fn reset_key(
+    State(gateway): State<Arc<Gateway>>,
+    Caller(caller): Caller,
+    query: Result<Query<KeyQuery>, QueryRejection>,
+) -> Result<Json<Done>, ApiError> {
+    let Query(KeyQuery { key }) = query?;
+    gateway.budgets.keys().reset(&caller.tenant, &key).await?;
     Ok(Json(Done {}))
 }

@@ -135,6 +135,8 @@ fn handler(operation: Operation, method: MethodFilter) -> Option<MethodRouter<Ar
         Operation::ListBudgets => on(method, budgets::list),
         Operation::SetBudget => on(method, budgets::set),
         Operation::RemoveBudget => on(method, budgets::remove),
+        Operation::ListBudgetKeys => on(method, budgets::list_keys),
+        Operation::ResetBudgetKey => on(method, budgets::reset_key),
         Operation::GetTenant => on(method, tenants::get),
         Operation::ListTenants => on(method, tenants::list),
         Operation::SetQuotas => on(method, tenants::set),

@@ -137,6 +137,8 @@ pub(super) fn parse_start(caller: &Principal, headers: &HeaderMap, body: Body) -
         start_at: body.start_at,
         fairness_key: body.fairness_key,
         fairness_weight: number("fairness_weight", body.fairness_weight)?,
+        budget_key: body.budget_key,
+        budget_period_ms: number("budget_period_ms", body.budget_period_ms)?,
     };
     let key = idempotency_key(headers)?;
     Ok(Start {

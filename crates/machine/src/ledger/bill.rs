@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     Call, Charge, Command, Definition, Key, NodeKind, Outcome, Pricing, Read, Refusal, Report, Resolution,
-    Row, SavedResult, Tables, Usage, apply::Result, spend, steps::new_results,
+    Row, SavedResult, Tables, Usage, apply::Result, key_budget, spend, steps::new_results,
 };
 
 /// The role of the calls that workers report.
@@ -70,6 +70,9 @@ pub(crate) fn count(
     reports: &[&Report],
 ) {
     let Some(row) = tables.session(id) else { return };
+    for report in reports {
+        key_budget::count(tables, now, &row, report.usage);
+    }
     let (definition, head) = (tables.definition(row.definition), read_head(&*tables));
     let attribution = match &head {
         // A session that ended below feature level 5 may still have stopped calls.
@@ -135,6 +138,9 @@ struct Bill<'a> {
 impl Bill<'_> {
     /// Counts cost for the ledger and the budgets together, so that they agree.
     fn add(&mut self, tables: &mut impl Tables, report: &Report) {
+        if report.is_from_endpoint() {
+            return;
+        }
         spend::add(tables, self.at, self.series.tenant, report.usage);
         if let Some(cached) = report.cached {
             let spending =

@@ -71,6 +71,10 @@ impl PauseReason {
     pub const TENANT_COST: &'static str = "tenant_cost";
     /// The code of a session whose tenant has reached its monthly limit of tokens.
     pub const TENANT_TOKENS: &'static str = "tenant_tokens";
+    /// The code of a session whose budget key has reached its limit of cost.
+    pub const KEY_COST: &'static str = "key_cost";
+    /// The code of a session whose budget key has reached its limit of tokens.
+    pub const KEY_TOKENS: &'static str = "key_tokens";
 
     pub(crate) fn new(code: &str, limit: u64, spent: u64) -> Self {
         Self { code: code.into(), limit, spent }
@@ -86,6 +90,19 @@ impl PauseReason {
     #[must_use]
     pub fn is_tenant_budget(&self) -> bool {
         [Self::TENANT_COST, Self::TENANT_TOKENS].contains(&self.code.as_str())
+    }
+
+    /// Whether the limit is that of a [budget key](crate::KeyBudget).
+    #[must_use]
+    pub fn is_key_budget(&self) -> bool {
+        [Self::KEY_COST, Self::KEY_TOKENS].contains(&self.code.as_str())
+    }
+
+    /// The reason of a key, if this one comes from its [ceiling](crate::KeyBudget::ceiling).
+    #[must_use]
+    pub fn for_key(self) -> Self {
+        let code = if self.code == Self::TENANT_COST { Self::KEY_COST } else { Self::KEY_TOKENS };
+        Self::new(code, self.limit, self.spent)
     }
 
     /// The failure of a session that stops at this limit.
@@ -107,8 +124,8 @@ impl PauseReason {
     #[must_use]
     pub fn unit(&self) -> &str {
         match self.code.as_str() {
-            "cost" | Self::TENANT_COST => "millionths of a US dollar",
-            Self::TENANT_TOKENS => "tokens",
+            "cost" | Self::TENANT_COST | Self::KEY_COST => "millionths of a US dollar",
+            Self::TENANT_TOKENS | Self::KEY_TOKENS => "tokens",
             "duration" => "milliseconds",
             "iterations" => "loop iterations",
             code => code,

@@ -28,6 +28,8 @@ pub struct Admission {
     pub fairness_key: String,
     /// How many tasks the fairness key gets per turn; by default 1.
     pub fairness_weight: Option<u32>,
+    /// The keys that its calls of models count for, the outermost first. Since feature level 5.
+    pub budgets: Vec<crate::KeyBudget>,
 }
 
 /// A lock that sessions of a tenant share.

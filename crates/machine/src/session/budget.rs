@@ -14,7 +14,7 @@ use crate::{
     Effect, EventData, Failure, FailureClass, Feature, InboxEntry, Key, Month, Outcome, PauseReason, Paused,
     Refusal, Resume, Row, SessionLimits, SessionRow, SessionUsage, StepStatus, Tables, TimerKind,
     apply::{Result, check_len},
-    limits,
+    key_budget, limits,
     session::{retry, update::Update},
 };
 
@@ -34,13 +34,23 @@ pub(crate) fn pause<T: Tables>(
     Ok(Outcome::Done)
 }
 
-/// `Resume`: is refused unless the session can go on, so that no decision is spent in vain.
+/// `Resume`. The raise of a session that a key has stopped goes to that key too, and so to its other sessions.
 pub(crate) fn resume<T: Tables>(
     tables: &mut T,
     now: Timestamp,
     resume: &Resume,
     effects: &mut Vec<Effect>,
 ) -> Result {
+    let stopped = tables.session(resume.session).filter(|row| row.is_stopped_by_key());
+    let outcome = go_on(tables, now, resume, effects)?;
+    if let Some(row) = stopped {
+        key_budget::raise(tables, now, &row, &resume.raise);
+    }
+    Ok(outcome)
+}
+
+/// Is refused unless the session's own limits let it go on, so that no decision is spent in vain.
+fn go_on<T: Tables>(tables: &mut T, now: Timestamp, resume: &Resume, effects: &mut Vec<Effect>) -> Result {
     check_len("name", resume.by.len(), limits::NAME_BYTES_MAX)?;
     let has_failed_at_limit = |row: Arc<SessionRow>| {
         row.error.as_ref().is_some_and(|error| error.failure.class == FailureClass::Limit)
@@ -183,6 +193,9 @@ impl<T: Tables> Update<'_, T> {
                 from = Month::containing(self.now).end();
             }
         }
+        if reason.is_key_budget() {
+            self.tables.put(Key::KeyPause(self.id), Row::Present);
+        }
         let until = from.plus_millis(ms.unwrap_or(limits::DECIDE_MS_DEFAULT));
         let until = (!reason.is_inherited()).then_some(until);
         let event = self.event(None, EventData::SessionPaused { reason: reason.clone(), until });
@@ -244,6 +257,9 @@ impl<T: Tables> Update<'_, T> {
         }
         if paused.reason.is_tenant_budget() {
             self.tables.delete(&Key::TenantPause(self.row.tenant.clone(), paused.since, self.id));
+        }
+        if paused.reason.is_key_budget() {
+            self.tables.delete(&Key::KeyPause(self.id));
         }
         Some(paused)
     }

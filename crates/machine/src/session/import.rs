@@ -68,7 +68,7 @@ pub(crate) fn import<T: Tables>(
             publish(tables, now.plus_millis(definition.retention_ms), (key.clone(), row.clone()), effects);
         }
     }
-    admit(tables, now, (id, version), history.lock.clone(), effects);
+    admit(tables, now, (id, version), (history.lock.clone(), history.budgets.clone()), effects);
     Ok(Outcome::Started { session: id, created: true })
 }
 
@@ -86,19 +86,20 @@ pub(super) fn check_lock(
         .map_or(Ok(()), |holder| Err(Refusal::Locked(holder)))
 }
 
-/// Gives a copy whose rows are in the shard its account and its lock, and lets it begin if it may.
+/// Gives a copy whose rows are in the shard its account, its lock and its budget keys, and lets it begin if it may.
 pub(super) fn admit<T: Tables>(
     tables: &mut T,
     now: Timestamp,
     (id, version): (SessionId, u32),
-    lock: Option<Lock>,
+    (lock, budgets): (Option<Lock>, Vec<crate::KeyBudget>),
     effects: &mut Vec<Effect>,
 ) {
     account::open_copy(tables, now, id, version);
     let Ok(mut update) = Update::load_any(tables, now, id, effects) else { return };
-    if lock.is_none() && update.row.status != SessionStatus::Queued {
+    if lock.is_none() && budgets.is_empty() && update.row.status != SessionStatus::Queued {
         return;
     }
+    update.row.admission.budgets = budgets;
     // It replaces no other session.
     update.row.admission.lock = lock.map(|lock| Lock { if_locked: IfLocked::Wait, ..lock });
     if update.row.status == SessionStatus::Queued {

@@ -156,7 +156,7 @@ fn advance<T: Tables>(
             publish(tables, now.plus_millis(retention_ms), (*key, staged), effects);
         }
     }
-    admit(tables, now, (id, version), row.head.lock, effects);
+    admit(tables, now, (id, version), (row.head.lock, row.head.budgets), effects);
     Ok(Outcome::Started { session: id, created: true })
 }
 
@@ -184,7 +184,7 @@ fn replay_stage<R: Read>(
     check_values(&tables.shard(), new)?;
     check_held(tables, Some(id), part.values())?;
 
-    let HistoryHead { origin, labels, limits, definition, events: total, digest, lock } = &row.head;
+    let HistoryHead { origin, labels, limits, definition, events: total, digest, lock, .. } = &row.head;
     let mut events = new.to_vec();
     let start = match &events[0].data {
         _ if row.next > Seq(0) => None,

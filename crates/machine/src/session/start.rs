@@ -150,6 +150,9 @@ pub(crate) fn check(start: &StartSession) -> core::result::Result<(), Refusal> {
         check_len("lock key", idempotency.lock_key.len(), limits::NAME_BYTES_MAX)?;
     }
     check_len("fairness key", start.admission.fairness_key.len(), limits::NAME_BYTES_MAX)?;
+    for budget in &start.admission.budgets {
+        check_len("budget key", budget.key.len(), limits::NAME_BYTES_MAX)?;
+    }
     if let Some(lock) = &start.admission.lock {
         check_len("lock key", lock.key.len(), limits::NAME_BYTES_MAX)?;
         check_len("limit of the lock", lock.limit as usize, limits::LOCK_HOLDERS_MAX)?;

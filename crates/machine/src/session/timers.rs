@@ -7,7 +7,7 @@ use ids::{SessionId, StepId, Timestamp};
 use crate::{
     Effect, Failure, FailureClass, Key, Outcome, StepStatus, Tables, TimerKind,
     apply::Result,
-    chunk, conversation, limits, memory,
+    chunk, conversation, key_budget, limits, memory,
     session::{admission::unlock, dead_letters, expiry, start_keys, sweep, update::Update},
 };
 
@@ -40,6 +40,7 @@ pub(crate) fn fire<T: Tables>(tables: &mut T, now: Timestamp, effects: &mut Vec<
     more |= memory::fire_timers(tables, now, effects);
     more |= conversation::fire_timers(tables, now);
     more |= start_keys::fire_timers(tables, now);
+    more |= key_budget::fire_timers(tables, now);
     more |= chunk::lifetime::fire_timers(tables, now);
     Ok(Outcome::Fired { more })
 }

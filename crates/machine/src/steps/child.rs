@@ -13,7 +13,7 @@ use crate::{
     StepRow, StepStatus, Tables, Tree, Value,
     apply::{Result, check_len},
     chunk::holding::check_room,
-    limits,
+    key_budget, limits,
     session::{
         admission::pass_on_freed,
         retry::{Change, restart},
@@ -94,7 +94,13 @@ impl<T: Tables> Update<'_, T> {
             limits: SessionLimits::default(),
             durability: self.row.durability,
             idempotency: None,
-            admission: Admission { not_before: None, delay_ms: 0, lock: None, ..self.row.admission.clone() },
+            admission: Admission {
+                not_before: None,
+                delay_ms: 0,
+                lock: None,
+                budgets: key_budget::inherited(&self.row.admission.budgets, child.budget.as_ref()),
+                ..self.row.admission.clone()
+            },
         };
         start::check(&start)?;
         if self.tables.session(child.session).is_some() || is_staged(&*self.tables, child.session) {

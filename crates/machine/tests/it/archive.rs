@@ -113,6 +113,7 @@ fn the_retention_of_an_imported_session_starts_over() {
     });
     let history = Arc::new(History {
         lock: None,
+        budgets: Vec::new(),
         origin: session(1),
         labels: Vec::new(),
         limits: SessionLimits::default(),

@@ -173,6 +173,7 @@ fn a_copy_of_a_session_adds_nothing() {
     for (unique, count) in [(2, events.len()), (3, 1)] {
         let history = Arc::new(History {
             lock: None,
+            budgets: Vec::new(),
             origin: session(1),
             labels: vec![],
             limits: SessionLimits::default(),

@@ -12,6 +12,7 @@ mod definitions;
 mod golden;
 mod inbox;
 mod invariants;
+mod key_budgets;
 mod ledger;
 mod properties;
 mod recovery;

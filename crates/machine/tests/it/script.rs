@@ -259,6 +259,7 @@ impl Script {
     fn child(&self, session: SessionId) -> ChildStart {
         let definition = self.definition.as_ref().unwrap().hash;
         ChildStart {
+            budget: None,
             version: 0,
             branch: 7,
             session,
@@ -359,6 +360,7 @@ fn admission(now: Timestamp, rest: &[&str]) -> Admission {
             hold_ms: option("hold=").map_or(0, |ms| ms.parse().unwrap()),
         }),
         fairness_key: String::new(),
+        budgets: Vec::new(),
         fairness_weight: None,
     }
 }

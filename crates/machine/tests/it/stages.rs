@@ -35,6 +35,7 @@ pub(crate) fn history(tables: &MemoryTables, id: SessionId) -> History {
     }
     History {
         lock: None,
+        budgets: Vec::new(),
         origin: id,
         labels: row.labels.clone(),
         limits: limits_at_start(&row, &events),

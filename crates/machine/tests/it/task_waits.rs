@@ -97,6 +97,7 @@ impl World {
 
     fn opening(&mut self, name: String, kind: WaitKind, for_ms: u64, workflow: usize) -> Resolution {
         let child = matches!(kind, WaitKind::Child(_)).then(|| ChildStart {
+            budget: None,
             version: 0,
             branch: 7,
             session: session(self.count),

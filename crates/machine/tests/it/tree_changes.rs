@@ -87,6 +87,7 @@ fn the_input_of_a_child_counts_against_the_size_of_the_child_alone() {
     let mut start_child = |definition| {
         let (workflow, input) = ("w".into(), input.clone());
         let child = ChildStart {
+            budget: None,
             branch: 7,
             session: session(2),
             workflow,

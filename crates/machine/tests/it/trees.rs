@@ -261,6 +261,7 @@ impl World {
             (NodeKind::Child, Some(_)) => (Resolution::Entered, 0),
             (NodeKind::Child, None) => {
                 let child = ChildStart {
+                    budget: None,
                     version: 0,
                     branch: 7,
                     session: session(self.count),

@@ -25,6 +25,7 @@ fn admissions() -> impl Iterator<Item = Admission> {
             delay_ms: 183,
             lock: Some(lock),
             fairness_key: String::new(),
+            budgets: Vec::new(),
             fairness_weight: None,
         }
     });

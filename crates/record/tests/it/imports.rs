@@ -14,6 +14,7 @@ fn head() -> HistoryHead {
     let machine::History { origin, labels, limits, .. } = history();
     HistoryHead {
         lock: None,
+        budgets: Vec::new(),
         origin,
         labels,
         limits,

@@ -14,6 +14,7 @@ mod effect_keys;
 mod events;
 mod fuzz;
 mod imports;
+mod key_budgets;
 mod ledger;
 mod limits;
 mod memory;

@@ -262,6 +262,7 @@ pub(crate) fn rows() -> Vec<(String, Key, Row)> {
             Row::Ownership(_) => "Ownership".to_owned(),
             Row::RegionUse(_) => "RegionUse".to_owned(),
             Row::Versions(_) => "Versions".to_owned(),
+            Row::KeySpend(_) => "KeySpend".to_owned(),
             Row::Tenures(_) => "Tenures".to_owned(),
             Row::Schedule(_) => "Schedule".to_owned(),
             Row::Queued(_) => "Queued".to_owned(),

@@ -35,6 +35,7 @@ fn raise() -> SessionLimits {
 pub(crate) fn commands(definition: &Definition) -> [Command; 4] {
     let nodes = vec![Node { kind: NodeKind::Child, ..definition.nodes[0].clone() }];
     let child = ChildStart {
+        budget: None,
         version: 0,
         branch: 0,
         session: session(),

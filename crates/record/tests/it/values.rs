@@ -328,6 +328,7 @@ pub(crate) fn end() -> UncleanEnd {
 pub(crate) fn history() -> History {
     History {
         lock: None,
+        budgets: Vec::new(),
         origin: session(),
         labels: vec![("a".into(), "b".into())],
         limits: limits(),

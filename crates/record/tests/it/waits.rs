@@ -31,6 +31,7 @@ fn commands() -> Vec<(&'static str, Command)> {
     };
     let (definition, labels) = (Digest([5; 32]), Vec::new());
     let child = Some(ChildStart {
+        budget: None,
         version: 0,
         branch: 0,
         session: session(),

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use api::{
+    budget_keys::{BudgetKeyPage, KeyBalance, add_up},
     budgets::{BudgetList, Spend, TenantBalance},
     tenants::{QuotaUse, TenantList, TenantState},
 };
@@ -21,6 +22,19 @@ pub(super) fn budgets(lists: Vec<(&str, Value)>) -> Option<Value> {
     }
     let merged = tenants.into_values().flat_map(|all| total_balance(&all).map_or(all, |total| vec![total]));
     Some(json!({"budgets": merged.collect::<Vec<_>>()}))
+}
+
+/// Each region lists only what a key has spent there.
+pub(super) fn budget_keys(pages: Vec<(&str, Value)>, limit: usize) -> Option<Value> {
+    let page = |(_, page): (&str, Value)| serde_json::from_value::<BudgetKeyPage>(page).ok();
+    let pages: Vec<BudgetKeyPage> = pages.into_iter().map(page).collect::<Option<_>>()?;
+    // A region that has more has filled its page, so the first `limit` keys of all are complete.
+    let is_continued = pages.iter().any(|page| page.next_cursor.is_some());
+    let mut all: Vec<KeyBalance> = pages.into_iter().flat_map(|page| page.keys).collect();
+    all.sort_by(|one, other| one.key.cmp(&other.key));
+    let (keys, has_more) = add_up(all, limit);
+    let next_cursor = keys.last().filter(|_| has_more || is_continued).map(|last| last.key.clone());
+    Some(json!({"keys": keys, "next_cursor": next_cursor}))
 }
 
 pub(super) fn tenants(lists: Vec<(&str, Value)>) -> Option<Value> {

@@ -78,6 +78,7 @@ fn merge_lists(operation: Operation, lists: Vec<(&str, Value)>, target: &str) ->
         }
         Operation::ListAlerts => totals::concatenate(lists, "alerts"),
         Operation::ListBudgets => limits::budgets(lists),
+        Operation::ListBudgetKeys => limits::budget_keys(lists, pages::limit(target)),
         Operation::GetTenant | Operation::ListTenants => limits::tenants(lists),
         Operation::ListTokens => totals::tokens(lists),
         Operation::ListVersions => totals::with_missing_nodes(lists, totals::versions),

@@ -255,6 +255,7 @@ mod tests {
         let event = |(seq, data)| Event { seq: Seq(seq), at: Timestamp(1), step: None, data };
         let history = History {
             lock: None,
+            budgets: Vec::new(),
             origin: SessionId::default(),
             labels: Vec::new(),
             limits: SessionLimits::default(),

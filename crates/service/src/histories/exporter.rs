@@ -125,6 +125,7 @@ impl Histories {
             definition: first.hash,
             events: last.0 + 1,
             lock: row.admission.lock.clone(),
+            budgets: row.admission.budgets.clone(),
             digest,
         };
         Ok(Exporter {

@@ -243,6 +243,7 @@ impl Histories {
             events,
             items,
             lock: row.admission.lock.clone(),
+            budgets: row.admission.budgets.clone(),
         };
         Ok((history, definition, row.durability))
     }

@@ -185,6 +185,11 @@ impl Histories {
         head.limits = self.capacity.capped(head.limits);
         self.workflows.put(target.group, definition).await?;
         head.lock = copies::supported(target.group, head.lock)?;
+        if !head.budgets.is_empty() {
+            self.shards
+                .check_level(target.group, machine::Feature::BudgetKeys.level(), "a budget key needs")
+                .await?;
+        }
         self.propose_stage(target, Arc::new(ImportStage::Begin { head, durability }), 0).await.map(drop)
     }
 

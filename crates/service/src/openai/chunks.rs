@@ -78,6 +78,8 @@ impl Chunks {
             batch.push(self.chunk(json!({"tool_calls": [call]}), &Value::Null));
         }
         let mut last = self.chunk(json!({}), &finish_reason);
+        // LangChain keeps this of a stream, and not its id. A worker names the session, so that the call counts once.
+        last["system_fingerprint"] = self.chat.id().to_string().into();
         if self.chat.has_usage_chunk {
             batch.push(std::mem::replace(&mut last, self.chat.envelope(OBJECT, Vec::new())));
         }

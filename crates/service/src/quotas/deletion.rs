@@ -150,6 +150,7 @@ fn removal(view: &impl Read, row: (Key, Row)) -> Vec<Command> {
             Key::Workflow(tenant, _)
             | Key::TenantToken(tenant, _)
             | Key::Tally(tenant)
+            | Key::KeySpend(tenant, _)
             | Key::Versions(tenant),
             _,
         ) => Command::Tenant { tenant, update: TenantUpdate::Forget },

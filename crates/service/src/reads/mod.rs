@@ -96,6 +96,7 @@ impl Reads {
         };
         view.check().map_err(errors::storage)?;
         let progress = progress::latest(&running).filter(|_| row.status == SessionStatus::Running);
+        let budget_keys = row.admission.budgets.iter().map(|budget| budget.key.clone()).collect();
         let summary = Summary { progress, ..show::summary(id, row) };
         Ok(Session {
             summary,
@@ -105,6 +106,7 @@ impl Reads {
             output_url,
             steps,
             steps_truncated: more.is_some(),
+            budget_keys,
             as_of,
         })
     }

@@ -101,6 +101,11 @@ impl Schedules {
         let (_, definition, mut start) = self.start_of(tenant, &schedule).await?;
         self.starts.declared_begin(tenant, &definition, &mut start).await?;
         let declared = self.starts.workflows.declared(&definition);
+        if declared.budget.as_ref().is_some_and(|budget| budget.per.is_none()) {
+            return Err(invalid(
+                "the workflow's limits have a `period`: a schedule needs `per` with it".to_owned(),
+            ));
+        }
         self.starts.capacity.check_files(&start.input)?;
         declared
             .inputs

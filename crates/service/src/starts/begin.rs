@@ -1,8 +1,8 @@
-//! When a session may begin, as its client asks for it: its lock, priority, delay and fairness key.
+//! When a session may begin, as its client asks for it: its lock, priority, delay, fairness key and budget key.
 
-use api::{ApiError, Result, error};
+use api::{ApiError, Result, budget_keys::check_key, error};
 use ids::Timestamp;
-use machine::{Admission, IfLocked, Lock, Priority, limits};
+use machine::{Admission, IfLocked, KeyLimits, Lock, Priority, limits};
 
 use crate::{conversations::check_name, times::parse_time};
 
@@ -21,6 +21,8 @@ pub struct Begin {
     pub(super) delay: Delay,
     pub(super) fairness_key: String,
     pub(super) fairness_weight: Option<u32>,
+    pub(super) budget_key: Option<String>,
+    pub(super) budget_period_ms: Option<u64>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -46,6 +48,8 @@ pub struct BeginFields {
     pub start_at: Option<String>,
     pub fairness_key: Option<String>,
     pub fairness_weight: Option<u64>,
+    pub budget_key: Option<String>,
+    pub budget_period_ms: Option<u64>,
 }
 
 impl BeginFields {
@@ -90,6 +94,7 @@ impl BeginFields {
         if weight.is_some() && fairness_key.is_empty() {
             return Err(invalid("fairness_weight: it needs a fairness_key"));
         }
+        check_budget_key(self.budget_key.as_deref(), self.budget_period_ms)?;
         let has_priority = self.priority.is_some();
         Ok(Begin {
             lock,
@@ -99,7 +104,20 @@ impl BeginFields {
             delay,
             fairness_key,
             fairness_weight: weight,
+            budget_key: self.budget_key,
+            budget_period_ms: self.budget_period_ms,
         })
+    }
+}
+
+fn check_budget_key(key: Option<&str>, period_ms: Option<u64>) -> Result<()> {
+    match (key, period_ms) {
+        (None, None) => Ok(()),
+        (None, Some(_)) => Err(invalid("budget_period_ms: it needs a budget_key")),
+        (_, Some(ms)) if !KeyLimits::PERIODS_MS.contains(&ms) => {
+            Err(ApiError::invalid(format!("budget_period_ms: expected a second to 3660 days; found {ms}")))
+        }
+        (Some(key), _) => check_key("budget_key", key),
     }
 }
 
@@ -150,7 +168,7 @@ impl Begin {
     }
 
     /// What the shard lets the session wait for.
-    pub(crate) fn admission(&self) -> Admission {
+    pub(crate) fn admission(&self, budgets: Vec<machine::KeyBudget>) -> Admission {
         let (not_before, delay_ms) = match self.delay {
             Delay::None => (None, 0),
             Delay::For(ms) => (None, ms),
@@ -164,6 +182,7 @@ impl Begin {
             lock,
             fairness_key,
             fairness_weight: self.fairness_weight,
+            budgets,
         }
     }
 }
@@ -195,6 +214,15 @@ mod tests {
         let text = |text: &str| Some(text.to_owned());
         let refused = [
             (BeginFields { fairness_weight: Some(2), ..fields() }, "it needs a fairness_key"),
+            (
+                BeginFields { budget_key: text(""), ..fields() },
+                "budget_key: expected 1 to 128 bytes; found 0",
+            ),
+            (BeginFields { budget_period_ms: Some(1_000), ..fields() }, "it needs a budget_key"),
+            (
+                BeginFields { budget_key: text("c"), budget_period_ms: Some(0), ..fields() },
+                "expected a second",
+            ),
             (BeginFields { fairness_weight: Some(101), ..fields() }, "expected 1 to 100; found 101"),
             (BeginFields { lock_key: text(""), lock_limit: Some(1), ..fields() }, "they need a lock_key"),
             (BeginFields { lock_limit: Some(0), ..fields() }, "lock_limit: expected 1 to 1000; found 0"),

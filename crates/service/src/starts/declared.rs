@@ -1,4 +1,4 @@
-//! The lock, priority and fairness key that a workflow declares, where a start says nothing about them.
+//! The lock, priority, fairness key and budget key that a workflow declares, where a start says nothing about them.
 //!
 //! They are no part of the request: its fingerprint stays what the client sent.
 
@@ -76,7 +76,9 @@ impl Starts {
             return Err(ApiError::new(error::INVALID_START, detail));
         }
         let lock_key = admission.lock.iter().map(|lock| &lock.key);
-        let templates: Vec<&String> = lock_key.chain(admission.fairness.iter().map(|(key, _)| key)).collect();
+        let per = declared.budget.as_ref().and_then(|budget| budget.per.as_ref());
+        let templates: Vec<&String> =
+            lock_key.chain(admission.fairness.iter().map(|(key, _)| key)).chain(per).collect();
         let input = offload(start.input.unparsed_len(), || {
             start.input = declared.inputs.complete_payload(std::mem::take(&mut start.input))?;
             Ok(start.input.small_fields(&|name| templates.iter().any(|template| template.contains(name))))
@@ -108,6 +110,9 @@ impl Starts {
         if let Some((key, weight)) = admission.fairness.as_ref().filter(|_| begin.fairness_key.is_empty()) {
             begin.fairness_key = self.render_key(tenant, "fairness.key", key, &variables).await?;
             begin.fairness_weight = *weight;
+        }
+        if let Some(per) = per.filter(|_| begin.budget_key.is_none()) {
+            begin.budget_key = Some(self.render_key(tenant, "limits.per", per, &variables).await?);
         }
         Ok(begin)
     }

@@ -31,7 +31,7 @@ pub(super) fn start(definition: &Digest, input: &[u8], start: &Start) -> Digest 
     let id = id.map(|id| id.to_string()).unwrap_or_default();
     let labels = serde_json::to_vec(labels).unwrap_or_default();
     let durability = if *durability == Some(Durability::Geo) { "geo" } else { "" };
-    let options = budget(limits) + durability + &admission(begin);
+    let options = budget(limits) + durability + &admission(begin) + &budget_key(begin);
     let mut hash = sha2::Sha256::new();
     hash.update(definition.0);
     for part in [input, id.as_bytes(), begin.lock_key().as_bytes(), &labels, options.as_bytes()] {
@@ -63,13 +63,27 @@ fn budget(limits: &SessionLimits) -> String {
     )
 }
 
+fn budget_key(begin: &Begin) -> String {
+    let period_ms = begin.budget_period_ms.unwrap_or(0);
+    begin.budget_key.as_ref().map(|key| format!("\0budget {period_ms} {key}")).unwrap_or_default()
+}
+
 /// When the session may begin, apart from its lock key; empty if nothing else is set.
 fn admission(begin: &Begin) -> String {
     if begin.is_lock_key_only() {
         return String::new();
     }
-    let Begin { lock, has_conversation: _, priority, has_priority: _, delay, fairness_key, fairness_weight } =
-        begin;
+    let Begin {
+        lock,
+        has_conversation: _,
+        priority,
+        has_priority: _,
+        delay,
+        fairness_key,
+        fairness_weight,
+        budget_key: _,
+        budget_period_ms: _,
+    } = begin;
     let weight = fairness_weight.map(|weight| format!("{weight} ")).unwrap_or_default();
     let hold_ms = lock.as_ref().map_or(0, |lock| lock.hold_ms);
     let lock = match lock.as_ref().map(|lock| (lock.limit, lock.if_locked)) {

@@ -12,6 +12,7 @@ mod ended;
 mod fingerprint;
 mod gate;
 mod idempotency;
+mod key_budget;
 mod overload;
 mod region;
 mod response;
@@ -171,6 +172,10 @@ impl Starts {
         if declared.as_ref().unwrap_or(&start.begin).has_conversation {
             Box::pin(self.check_turn(&definition, choice.id)).await?;
         }
+        if start.begin.budget_key.is_some() {
+            let (group, level) = (self.shards.group_of(choice.id)?, machine::Feature::BudgetKeys.level());
+            Box::pin(self.shards.check_level(group, level, "a budget key needs")).await?;
+        }
         check_budget(start.limits, &definition)?;
         if start.is_outside_home_region {
             Box::pin(self.check_home(tenant, (start, home), &definition, choice)).await?;
@@ -228,18 +233,22 @@ impl Starts {
         {
             labels.push((TRACE_LABEL.to_owned(), trace.to_string()));
         }
+        let (begin, of_workflow) =
+            (begin.unwrap_or(&start.begin), (declared.budget.as_ref(), definition.limits.on_exceeded));
+        let (limits, budgets) =
+            key_budget::split((&start.begin, start.limits), of_workflow, begin.budget_key.as_ref())?;
         Ok(StartSession {
             session: id,
             tenant: tenant.into(),
             workflow: workflow.name,
             version: workflow.version,
             definition: definition.hash,
-            limits: self.capacity.bounded(start.limits)?,
+            limits: self.capacity.bounded(limits)?,
             durability: self.store.durability(start.durability.or(declared.durability)),
             idempotency: self.idempotency(id, definition, &input, start)?,
             input,
             labels,
-            admission: begin.unwrap_or(&start.begin).admission(),
+            admission: begin.admission(budgets),
         })
     }
 

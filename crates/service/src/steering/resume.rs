@@ -2,7 +2,7 @@
 
 use api::{ApiError, Result, error};
 use ids::{Seq, SessionId};
-use machine::{Command, FailureClass, Feature, Read as _, Resume, SessionLimits};
+use machine::{Command, FailureClass, Feature, Read as _, Resume, SessionLimits, SessionRow};
 
 use super::Steering;
 use crate::session_store::{Request, checked, read_owned};
@@ -16,6 +16,16 @@ fn amounts(limits: &SessionLimits) -> [(&'static str, u64); 5] {
         ("cost_microusd", limits.cost_microusd),
         ("duration_ms", limits.duration_ms),
     ]
+}
+
+/// The limits of a session, with those of its keys if one of them has stopped it. Only 0 or not matters.
+fn raisable(row: &SessionRow) -> SessionLimits {
+    let mut limits = row.limits;
+    for budget in row.admission.budgets.iter().filter(|_| row.is_stopped_by_key()) {
+        limits.tokens = limits.tokens.max(budget.limits.tokens);
+        limits.cost_microusd = limits.cost_microusd.max(budget.limits.cost_microusd);
+    }
+    limits
 }
 
 impl Steering {
@@ -51,8 +61,12 @@ impl Steering {
             && is_own
             && !request.was_applied_in(group, id)?
         {
-            self.check_raise(&raise, row.limits, row.extended_ms)?;
-            if pause.is_none() && row.was_raised() {
+            self.check_raise(&raise, raisable(&row), row.extended_ms)?;
+            // The raise of a key shows in no limit of the session.
+            let was_resumed = row.tree.as_ref().is_some_and(|tree| tree.first_limits.is_some());
+            let raises_key_again =
+                row.is_stopped_by_key() && was_resumed && raise != SessionLimits::default();
+            if pause.is_none() && (row.was_raised() || raises_key_again) {
                 let detail = format!(
                     "the limits of session {id} have been raised before: to raise them again, name the pause {present}"
                 );

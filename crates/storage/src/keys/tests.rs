@@ -160,6 +160,13 @@ fn session_key() -> impl Strategy<Value = Key> {
             tenant,
             name
         )),
+        session().prop_map(Key::KeyPause),
+        (text(), text()).prop_map(|(tenant, key)| Key::KeySpend(tenant, key)),
+        (0u64..3, text(), text()).prop_map(|(at, tenant, key)| Key::KeySpendTimer(
+            Timestamp(at),
+            tenant,
+            key
+        )),
         (0u64..3).prop_map(|id| Key::Token(machine::TokenId(id))),
         (text(), 0u64..3).prop_map(|(tenant, id)| Key::TenantToken(tenant, machine::TokenId(id))),
         session().prop_map(Key::Queued),

@@ -74,6 +74,7 @@ impl Matching {
             return refused("not_supported", message.to_owned());
         }
         self.end_answers(id, &results);
+        self.resolve_responses(group, tenant, &mut results).await;
         let (count, unpriced) = (after as usize + results.len(), self.unpriced(&results));
         let billed = BilledPart::list(after, &results);
         let results: Vec<SavedResult> = match results.into_iter().map(|of| self.result(of)).collect() {

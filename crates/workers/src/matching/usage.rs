@@ -3,8 +3,8 @@
 use consensus::Group;
 use ids::SessionId;
 use machine::{
-    Call, Charge, Command, Failure, FailureClass, OnExceeded, Pause, PauseReason, Pricing, Read as _, Report,
-    Resolution, ResolveStep, SessionUsage, TokenDetails, Usage, limits,
+    Call, Charge, Command, Failure, FailureClass, Feature, OnExceeded, Pause, PauseReason, Pricing,
+    Read as _, Report, Resolution, ResolveStep, SessionUsage, TokenDetails, Usage, limits,
 };
 use proto::api::{ModelUsage, SavedResult};
 
@@ -18,7 +18,7 @@ pub(super) type PriceLookup = Box<dyn Fn(&ModelUsage) -> (u64, Pricing) + Send +
 enum Halt {
     /// The machine holds its next dispatch back, and then pauses or fails the session whose limit that is.
     Held,
-    /// This session, the root of its tree, pauses.
+    /// This session pauses with its descendants.
     Paused(SessionId, PauseReason),
     Failed(Failure),
 }
@@ -35,7 +35,38 @@ impl Matching {
         self.pricing.get_or_init(|| Box::new(pricing));
     }
 
+    /// Gives the calls that the cluster's own endpoint has answered what its sessions have recorded. Only those keep
+    /// their `response_id`.
+    pub(super) async fn resolve_responses(&self, group: &Group, tenant: &str, results: &mut [SavedResult]) {
+        for result in results {
+            let Some(usage) = result.part.as_mut().and_then(|part| part.usage.as_mut()) else { continue };
+            let response_id = std::mem::take(&mut usage.response_id);
+            let Ok(session) = response_id.parse::<SessionId>() else { continue };
+            if !group.latest().shard().has(Feature::BudgetKeys) {
+                continue;
+            }
+            let Some(recorded) = Box::pin(self.shares.session_usage(tenant, session)).await else { continue };
+            let spent = recorded.spent.unwrap_or_default();
+            (usage.input_tokens, usage.output_tokens) = (spent.tokens_in, spent.tokens_out);
+            usage.cost_microusd = (!recorded.is_unpriced).then_some(spent.cost_microusd);
+            if !recorded.model.is_empty() {
+                (usage.provider, usage.model) = (recorded.provider, recorded.model);
+            }
+            usage.response_id = response_id;
+        }
+    }
+
+    fn lacks_price(&self, usage: &ModelUsage) -> bool {
+        match self.cost(usage).1 {
+            Pricing::Endpoint => usage.cost_microusd.is_none(),
+            pricing => pricing == Pricing::Unpriced,
+        }
+    }
+
     fn cost(&self, usage: &ModelUsage) -> (u64, Pricing) {
+        if !usage.response_id.is_empty() {
+            return (usage.cost_microusd.unwrap_or(0), Pricing::Endpoint);
+        }
         let own = self.pricing.get().map_or((0, Pricing::Unpriced), |lookup| lookup(usage));
         choose_cost(own, usage.cost_microusd)
     }
@@ -44,8 +75,7 @@ impl Matching {
     pub(super) fn unpriced(&self, results: &[SavedResult]) -> Option<Failure> {
         let mut calls = results.iter().filter_map(|result| result.part.as_ref()?.usage.as_ref());
         let has_tokens = |usage: &ModelUsage| usage.input_tokens > 0 || usage.output_tokens > 0;
-        let ModelUsage { model, .. } =
-            calls.find(|usage| has_tokens(usage) && self.cost(usage).1 == Pricing::Unpriced)?;
+        let ModelUsage { model, .. } = calls.find(|usage| has_tokens(usage) && self.lacks_price(usage))?;
         let message = format!(
             "a limit of cost applies, but the worker has called model {model:?}, which has no price: report the cost \
              of its calls, or set `input_usd` and `output_usd` in [prices.{model:?}] of the node's configuration, to 0 \
@@ -98,7 +128,11 @@ impl Matching {
         // The worker's next call needs room in the region's share. If the world has none, the balance shows that.
         let room = self.shares.reserve_call(group, tenant, Usage::default());
         drop(tokio::time::timeout(REQUEST_TIMEOUT / 2, room).await.ok()?);
-        let Some(halt) = self.halt(group, id.session, tenant, unpriced).ok()? else { return Some(false) };
+        let halt = match self.halt(group, id.session, tenant, unpriced).ok()? {
+            Some(halt) => Some(halt),
+            None => Box::pin(self.halt_at_key(group, id.session, tenant)).await.ok()?,
+        };
+        let Some(halt) = halt else { return Some(false) };
         if let Halt::Paused(session, reason) = &halt {
             group.propose_here(Command::Pause { session: *session, reason: reason.clone() }).await.ok()?;
         }
@@ -125,6 +159,29 @@ impl Matching {
         Some(true)
     }
 
+    async fn halt_at_key(
+        &self,
+        group: &Group,
+        id: SessionId,
+        tenant: &str,
+    ) -> Result<Option<Halt>, storage::Error> {
+        let budgets = {
+            let view = group.latest();
+            let budgets = view.session(id).map(|row| row.admission.budgets.clone());
+            view.check()?;
+            budgets.unwrap_or_default()
+        };
+        let Some((budget, reason)) = self.shares.exceeded_key(tenant, &budgets).await? else {
+            return Ok(None);
+        };
+        Ok(Some(match budget.on_exceeded {
+            OnExceeded::Stop => Halt::Failed(budget.failure(&reason)),
+            OnExceeded::Pause => {
+                Halt::Paused(budget.holder(&group.latest(), id).map_or(id, |(id, _)| id), reason)
+            }
+        }))
+    }
+
     fn halt(
         &self,
         group: &Group,
@@ -142,6 +199,7 @@ impl Matching {
         let mut lineage = ancestors.iter().map(|(_, row)| row).chain([&row]);
         let balance = self.shares.balance(group, tenant)?;
         let limits_cost = lineage.any(|row| row.limits.cost_microusd > 0)
+            || row.admission.budgets.iter().any(|budget| budget.limits.cost_microusd > 0)
             || balance.is_some_and(|(budget, _)| budget.cost_microusd > 0);
         if let Some(failure) = unpriced.filter(|_| limits_cost) {
             return Ok(Some(Halt::Failed(failure)));

@@ -203,12 +203,9 @@ impl Compiler<'_> {
         if limits.on_exceeded.is_some() {
             self.requires_level(4);
         }
-        #[expect(
-            clippy::cast_possible_truncation,
-            clippy::cast_sign_loss,
-            reason = "checked to be in 0..1e9"
-        )]
-        let cost_microusd = (limits.cost_usd * 1e6).ceil() as u64;
+        self.key_budget(limits);
+        let (tokens, cost_microusd) =
+            if limits.are_per_key() { (0, 0) } else { (limits.tokens, limits.cost_microusd()) };
         let bytes = limits.size.as_ref().map_or(0, |size| self.session_size(size));
         let definition = Definition {
             hash: digest(source),
@@ -216,7 +213,7 @@ impl Compiler<'_> {
             source: source.to_owned(),
             limits: SessionLimits {
                 steps: limits.steps,
-                tokens: limits.tokens,
+                tokens,
                 cost_microusd,
                 iterations: limits.iterations,
                 duration_ms: self.duration_or(limits.duration.as_ref(), 0),

@@ -200,7 +200,8 @@ export function RaiseForm({ reasons, onRaise, beside }: RaiseProps): JSX.Element
 
 function PauseCard({ paused, decide, ...card }: CardProps & { paused: Paused }): JSX.Element {
   const { session, pause, reason, spent, limit, usage } = paused;
-  const reached = LIMITS.find((known) => known.reason === reason);
+  // The limit of a budget key is raised like the session's own.
+  const reached = LIMITS.find((known) => [known.reason, `key_${known.reason}`].includes(reason));
   const show = reached?.show ?? (reason.includes('cost') ? usd : count);
   const cancel = may('sessions.cancel') && (
     <button
@@ -225,7 +226,7 @@ function PauseCard({ paused, decide, ...card }: CardProps & { paused: Paused }):
         {!reached && ' It goes on next month, or when an administrator raises the budget of the tenant.'}
       </p>
       {reached && may('sessions.resume') ? (
-        <RaiseForm reasons={[reason]} onRaise={(raise) => decide('resume', { pause, raise })} beside={cancel} />
+        <RaiseForm reasons={[reached.reason]} onRaise={(raise) => decide('resume', { pause, raise })} beside={cancel} />
       ) : (
         <div class="row">{cancel}</div>
       )}

@@ -82,7 +82,7 @@ function forkPoint({ events, steps }: SessionStore, end: SessionEvent): number |
 
 function Failure({ store, session, error }: Props & { error: Api.Failure }): JSX.Element {
   const newer = useLoad(session.definition, (signal) => hasNewerVersion(session, signal));
-  const reasons = SPENDING.filter((reason) => error.code === `limit_${reason}`);
+  const reasons = SPENDING.filter((reason) => [`limit_${reason}`, `limit_key_${reason}`].includes(error.code));
   const isAtLimit = reasons.length > 0;
   const end = endOf(store, session);
   const forkAt = end && !isAtLimit ? forkPoint(store, end) : undefined;
@@ -91,12 +91,12 @@ function Failure({ store, session, error }: Props & { error: Api.Failure }): JSX
     <section class="panel cause" aria-label="Cause">
       <h2>Why it failed</h2>
       <Cause id={store.id} error={error} steps={store.steps} />
-      {isAtLimit && <p>It has spent its budget, and goes on only with a higher limit.</p>}
+      {isAtLimit && <p>It has spent its budget, and goes on only once that has room.</p>}
       {isAtLimit && end && may('sessions.resume') && (
         <RaiseForm reasons={reasons} onRaise={(raise) => post(`${store.url}/resume`, { pause: end.seq, raise })} />
       )}
       <div class="row">
-        {mayRetry && !isAtLimit && (
+        {mayRetry && (!isAtLimit || error.code.startsWith('limit_key_')) && (
           <Act primary action={() => post(`${store.url}/retry`, {})}>
             Retry
           </Act>

@@ -90,6 +90,7 @@ impl World {
                 | Key::Staged(id, _)
                 | Key::LockPlace(_, _, _, id)
                 | Key::TenantPause(_, _, id)
+                | Key::KeyPause(id)
                 | Key::Pinned(_, id)
                 | Key::Inbox(_, _, id, _) => id,
                 Key::Shard
@@ -104,6 +105,8 @@ impl World {
                 | Key::Versions(_)
                 | Key::TenantBudget(_)
                 | Key::Spend(..)
+                | Key::KeySpend(..)
+                | Key::KeySpendTimer(..)
                 | Key::LedgerHead
                 | Key::LedgerSource(_)
                 | Key::OpenCell(..)

@@ -97,6 +97,7 @@ pub(super) fn admission(now: Timestamp, how: u8) -> Admission {
             _ => None,
         },
         fairness_key: String::new(),
+        budgets: Vec::new(),
         fairness_weight: None,
     }
 }

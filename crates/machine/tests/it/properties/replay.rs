@@ -113,8 +113,15 @@ impl World {
     ) {
         let new = session(78);
         let labels = self.tables.session(origin).unwrap().labels.clone();
-        let history =
-            History { lock: None, origin, labels, limits, events: events.to_vec(), items: items.clone() };
+        let history = History {
+            lock: None,
+            budgets: vec![],
+            origin,
+            labels,
+            limits,
+            events: events.to_vec(),
+            items: items.clone(),
+        };
         if self.tables.shard().has_level_4() {
             crate::stages::check_stages_equal_one_command(&self.tables, self.now, &history);
         }
@@ -144,7 +151,8 @@ impl World {
             (0..row.next_seq.0).map(|seq| world.tables.event(new, Seq(seq)).unwrap()).collect();
         assert_eq!(limits_at_start(&row, &events), limits, "limits of the import of {origin}");
         let again = session(79);
-        let history = History { lock: None, origin: new, labels: vec![], limits, events, items };
+        let history =
+            History { lock: None, budgets: vec![], origin: new, labels: vec![], limits, events, items };
         let (tenant, history) = ("t".into(), Arc::new(history));
         world.apply(Command::ImportSession {
             session: again,
