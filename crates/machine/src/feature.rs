@@ -41,6 +41,8 @@ pub enum Feature {
     Updates,
     /// Sessions have [budgets by key](crate::KeyBudget), and a worker's call can be one that the endpoint has counted.
     BudgetKeys,
+    /// All nodes accept the tokens for a session, whose public keys are rows of tokens without a tenant and roles.
+    SessionTokens,
     /// A workflow has a duration such as `1.5m`. Nodes read parts of a stored source again.
     FractionalDurations,
     /// The [`ledger`](crate::ledger), the charges of calls, the accounts of sessions, and loops that repair.
@@ -72,6 +74,7 @@ impl Feature {
             | Self::PartItems
             | Self::Updates
             | Self::BudgetKeys
+            | Self::SessionTokens
             | Self::FractionalDurations
             | Self::Ledger
             | Self::WorkerVersions
