@@ -47,6 +47,15 @@ BREAKS = (
     Break("Set a higher `limits.steps`"),
     Break("Split it into several steps"),
     Break("Delete unused ones, or start them inline"),
+    Break(
+        "Create the tenant's token first",
+        edits=(
+            Edit("docs/operate/audit.md", "budgets set alpha", "budgets set default"),
+            Edit("docs/operate/audit.md", "SetBudget | grep alpha", "SetBudget | grep default"),
+            Edit("crates/sdk/typescript/tests/api.test.js", 'budgets.set("shop"', 'budgets.set("default"'),
+            Edit("crates/sdk/typescript/tests/api.test.js", 'budgets.remove("shop"', 'budgets.remove("default"'),
+        ),
+    ),
     Break("Release locks before a wait"),
     Break("Store the value elsewhere, and keep its key there"),
     Break("Call `run_graph`, and use `interrupt`"),

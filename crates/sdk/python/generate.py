@@ -18,7 +18,7 @@ ROOT = HERE.parents[2]
 # What the client takes and returns. The types that these contain are generated too.
 MESSAGES = """AuditSessionResponse CopyNamespaceResponse GetUsageResponse ListChangesResponse Namespace NewRecord
     Schedule SearchRecordsResponse VerifyNamespaceResponse Workflow""".split()
-SCHEMAS = "BudgetList Description InboxPage ModelCall QueueList Session WorkerList".split()
+SCHEMAS = "BudgetKeyPage BudgetList Description InboxPage ModelCall QueueList Session WorkerList".split()
 # The files whose messages the SDK handles itself.
 WIRE_FILES = ("sessions", "workers")
 

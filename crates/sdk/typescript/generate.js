@@ -15,6 +15,7 @@ const DOCUMENTS = [
   "Description",
   "InboxPage",
   "CallPage",
+  "BudgetKeyPage",
   "BudgetList",
   "QueueList",
   "WorkerList",

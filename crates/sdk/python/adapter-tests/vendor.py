@@ -125,7 +125,8 @@ def completion(text, calls):
     chunk = {**head, "object": "chat.completion.chunk"}
     events = [("", {**chunk, "choices": [{"index": 0, "delta": {**message, "content": ""}}]})]
     events += [(word, {**chunk, "choices": [{"index": 0, "delta": {"content": delta}}]}) for word, delta in words(text)]
-    events.append(("", {**chunk, "choices": [{**end, "delta": {}}], "usage": usage}))
+    # With the fingerprint, as a node's own endpoint sends it.
+    events.append(("", {**chunk, "choices": [{**end, "delta": {}}], "usage": usage, "system_fingerprint": head["id"]}))
     return {**head, "object": "chat.completion", "choices": [{**end, "message": message}], "usage": usage}, events
 
 

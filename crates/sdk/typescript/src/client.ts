@@ -62,7 +62,7 @@ export class Client {
   readonly #nodes: Nodes;
   readonly memory: Memory;
   readonly schedules: Schedules;
-  /** The budgets of tenants. That of a session is an option of its start. */
+  /** The budgets of tenants and of keys. That of a session is an option of its start. */
   readonly budgets: Budgets;
 
   constructor(urls: string | readonly string[], options: ClientOptions = {}) {
@@ -546,7 +546,7 @@ async function limited<T>({ signal, timeout }: WaitOptions, wait: (signal?: Abor
 }
 
 function startRequest(target: Target, options: StartOptions): Request<"StartSession"> {
-  const { budget } = options;
+  const { budget, budgetPeriod: period } = options;
   return {
     workflow: typeof target === "object" ? undefined : target,
     queue: typeof target === "object" ? target?.queue : undefined,
@@ -563,5 +563,7 @@ function startRequest(target: Target, options: StartOptions): Request<"StartSess
     start_at: options.startAt?.toISOString(),
     durability: options.durability,
     budget: budget && toMessage<messages.Budget>("Budget", budget),
+    budget_key: options.budgetKey,
+    budget_period_ms: period === undefined ? undefined : Math.round(milliseconds(period, "budgetPeriod")),
   };
 }

@@ -38,6 +38,10 @@ export interface TenantBudget {
   onExceeded?: "stop" | "pause";
 }
 
+function keyPath(key: string): string {
+  return `/v1/budget-keys?key=${encodeURIComponent(required(key, "key"))}`;
+}
+
 export class Budgets {
   readonly #nodes: Nodes;
 
@@ -54,6 +58,27 @@ export class Budgets {
   async set(tenant: string, budget: TenantBudget): Promise<void> {
     const body = toMessage<messages.Budget>("Budget", budget);
     await callHttp(this.#nodes, "PUT", `/v1/budgets/${encodeURIComponent(required(tenant, "tenant"))}`, { body });
+  }
+
+  /** The budget keys that have spent something in their periods, in the order of their names. */
+  async *keys(): AsyncGenerator<documents.KeyBalance> {
+    const query = new URLSearchParams({ limit: "500" });
+    for (;;) {
+      const page: documents.BudgetKeyPage = await callHttp(this.#nodes, "GET", `/v1/budget-keys?${query}`);
+      yield* page.keys;
+      if (page.next_cursor === null) return;
+      query.set("cursor", page.next_cursor);
+    }
+  }
+
+  /** What a budget key has spent in its period, which may be nothing. */
+  async key(key: string): Promise<documents.KeyBalance> {
+    return (await callHttp(this.#nodes, "GET", keyPath(key))).keys[0];
+  }
+
+  /** Removes what a budget key has spent. The sessions that it has paused go on. */
+  async resetKey(key: string): Promise<void> {
+    await callHttp(this.#nodes, "DELETE", keyPath(key));
   }
 
   async remove(tenant: string): Promise<void> {

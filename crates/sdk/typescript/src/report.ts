@@ -28,11 +28,14 @@ export class Report {
     const added = toMessage<ModelUsage>("ModelUsage", usage) as ModelUsage;
     // The sum may have been saved by now.
     if (this.#isFinished) return [added, added];
+    const isFirst = !this.#usage;
     this.#usage ??= {};
     for (const [name, value] of Object.entries(added)) {
       this.#usage[name] =
         typeof value === "string" ? cut(value, NAME_BYTES_MAX) : Number(this.#usage[name] ?? 0) + value;
     }
+    // The cluster would take the amounts of that response for the whole sum.
+    if (!isFirst) delete this.#usage.response_id;
     return [this.#usage as unknown as ModelUsage, added];
   }
 

@@ -39,6 +39,10 @@ export interface StartOptions {
   durability?: "local" | "geo";
   /** Bounds the session and its descendants together. The workflow's `limits` apply too: the tighter one counts. */
   budget?: Budget;
+  /** Such as a customer. The tokens and cost of `budget` then limit what all sessions with this key spend together. */
+  budgetKey?: string;
+  /** For how long a call counts for the key; by default the workflow's `period`, or else the calendar month. */
+  budgetPeriod?: Duration;
 }
 
 /** One start of a batch. */

@@ -111,9 +111,10 @@ test("memory, schedules, workflows, budgets and queues", async () => {
   await schedules.delete("yearly");
   assert.deepEqual(await all(schedules.list()), []);
 
-  await budgets.set("shop", { costUsd: 5 });
+  await assert.rejects(budgets.set("shop", { costUsd: 5 }), errors.NotFound);
+  await budgets.set("default", { costUsd: 5 });
   assert.match(JSON.stringify(await budgets.list({ allTenants: true })), /5000000/);
-  await budgets.remove("shop");
+  await budgets.remove("default");
   assert.match(JSON.stringify([await client.queues(), await client.workers()]), /echo/);
   await assert.rejects(client.request("GET", "/v1/conversations/none"), errors.NotFound);
 });

@@ -5,7 +5,7 @@ from __future__ import annotations
 import uuid
 from collections.abc import AsyncGenerator
 from typing import Any, Literal
-from urllib.parse import quote
+from urllib.parse import quote, urlencode
 
 from . import http_types, types
 from .caller import Caller
@@ -88,6 +88,26 @@ class Catalog(Caller):
 
     async def remove_budget(self, tenant: str) -> None:
         await self.request("DELETE", f"/v1/budgets/{quote(tenant, '')}")
+
+    async def budget_keys(self) -> AsyncGenerator[http_types.KeyBalance, None]:
+        """The budget keys that have spent something in their periods, in the order of their names."""
+        query: dict[str, object] = {"limit": 500}
+        while True:
+            page: http_types.BudgetKeyPage = await self.request("GET", f"/v1/budget-keys?{urlencode(query)}")
+            for balance in page["keys"]:
+                yield balance
+            if page["next_cursor"] is None:
+                return
+            query["cursor"] = page["next_cursor"]
+
+    async def budget_key(self, key: str) -> http_types.KeyBalance:
+        """What a budget key has spent in its period, which may be nothing."""
+        page: http_types.BudgetKeyPage = await self.request("GET", f"/v1/budget-keys?{urlencode({'key': key})}")
+        return page["keys"][0]
+
+    async def reset_budget_key(self, key: str) -> None:
+        """Removes what a budget key has spent. The sessions that it has paused go on."""
+        await self.request("DELETE", f"/v1/budget-keys?{urlencode({'key': key})}")
 
     async def queues(self) -> list[http_types.Queue]:
         listed: http_types.QueueList = await self.request("GET", "/v1/queues")

@@ -92,7 +92,9 @@ class Client(Catalog):
 
         `fairness_weight` is how many tasks the fairness key gets per turn: 1 to 100, by default 1.
 
-        `budget` limits what the session and its descendants may use, and says what happens then.
+        `budget` limits what the session and its descendants may use, and says what happens then. With `budget_key`,
+        such as a customer, its tokens and cost limit what all sessions with that key spend together: within any
+        `budget_period`, or else in the calendar month.
         """
         return (await self._begin(workflow, input, options)).id
 

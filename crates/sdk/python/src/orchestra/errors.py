@@ -42,7 +42,7 @@ class NotSupported(Error):
 
 
 class UnsupportedParameter(Error):
-    """A parameter of an OpenAI-compatible request would have no effect. The detail names it: leave it out."""
+    """A parameter of an OpenAI-compatible request is not supported. The detail names it: leave it out."""
 
     code = "unsupported_parameter"
 

@@ -9,6 +9,14 @@ if TYPE_CHECKING:
     from typing_extensions import NotRequired
 
 
+class BudgetKeyPage(TypedDict):
+    """A page of the keys of which something still counts."""
+
+    keys: list[KeyBalance]
+    next_cursor: str | None
+    missing_regions: NotRequired[list[str]]
+
+
 class BudgetList(TypedDict):
     """The spend and the budgets of tenants."""
 
@@ -122,6 +130,20 @@ class WorkerList(TypedDict):
     workers: list[Worker]
     nodes_missing: NotRequired[list[int]]
     missing_regions: NotRequired[list[str]]
+
+
+class KeyBalance(TypedDict):
+    """What a key has spent. Each session brings its own limits: these are those of the last one that spent under
+    any."""
+
+    key: str
+    spent: Spend
+    raised: Spend
+    cost_microusd: int | None
+    tokens: int | None
+    period_ms: int | None
+    limited_at: str | None
+    exceeded: bool
 
 
 class TenantBalance(TypedDict):

@@ -98,13 +98,15 @@ class Usage:
     reasoning_tokens: int = 0
     cost_usd: float | None = None
     """A price that the node has configured replaces it. By default, the list price of the model, or else 0."""
+    response_id: str = ""
+    """The id of the vendor's response. By it, a call through the cluster's own endpoint counts only once."""
 
 
 def usage_fields(usage: Usage) -> dict[str, Any]:
     """The fields of the message `ModelUsage`."""
     tokens = {name: units(name, count, 1, 64) for name, count in vars(usage).items() if name.endswith("_tokens")}
     cost = None if usage.cost_usd is None else units("cost_usd", usage.cost_usd, 1_000_000, 64)
-    names = {"provider": cut(usage.provider, _NAME_BYTES_MAX), "model": cut(usage.model, _NAME_BYTES_MAX)}
+    names = {name: cut(getattr(usage, name), _NAME_BYTES_MAX) for name in ("provider", "model", "response_id")}
     return {**names, **tokens, "cost_microusd": cost}
 
 

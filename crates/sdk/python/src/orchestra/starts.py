@@ -34,6 +34,8 @@ class StartOptions(TypedDict, total=False):
     at: datetime | None
     durability: str
     budget: Budget | None
+    budget_key: str | None
+    budget_period: Duration | None
 
 
 class Start:
@@ -53,6 +55,7 @@ def check_options(options: Mapping[str, Any]) -> None:
 async def start_request(workflow: str, input: object, options: StartOptions) -> wire.StartSessionRequest:
     check_options(options)
     at, budget, lock = options.get("at"), options.get("budget"), options.get("lock", "")
+    period = options.get("budget_period")
     if at is not None and at.utcoffset() is None:
         raise ValueError(f"at: expected a datetime with a time zone, got {at!r}")
     return wire.StartSessionRequest(
@@ -73,4 +76,6 @@ async def start_request(workflow: str, input: object, options: StartOptions) -> 
         start_at=at and at.isoformat(),
         durability=options.get("durability"),
         budget=budget and budget_fields(budget),
+        budget_key=options.get("budget_key"),
+        budget_period_ms=None if period is None else to_millis("budget_period", period),
     )

@@ -34,7 +34,7 @@ export function durableModel(given: LanguageModel, run: Run, maxRetries: number 
       const additionalRetryableError = (error: unknown) => Object(error).isRetryable === true;
       const { retry } = prepareRetries({ maxRetries, abortSignal, additionalRetryableError });
       // An agent that a middleware of the model runs, such as a guardrail, does not speak to the user.
-      const { content, usage, response } = await withHidden(true, () => call(abortSignal, retry, transcript));
+      const { content, usage, id, response } = await withHidden(true, () => call(abortSignal, retry, transcript));
       const text = content
         .map((item) => (item.type === "text" ? item.text : item.type === "text-delta" ? item.delta : ""))
         .join("");
@@ -57,6 +57,7 @@ export function durableModel(given: LanguageModel, run: Run, maxRetries: number 
         cacheWrittenTokens: usage?.inputTokens.cacheWrite,
         outputTokens: usage?.outputTokens.total,
         reasoningTokens: usage?.outputTokens.reasoning,
+        responseId: id,
       });
       return pack({ text, tool_calls, step, call: transcript.call, response });
     };
@@ -72,7 +73,7 @@ export function durableModel(given: LanguageModel, run: Run, maxRetries: number 
       // The request has the whole conversation, so saving it would take quadratic space.
       const { request: _, response, ...result } = await retry(() => model.doGenerate({ ...parameters, abortSignal }));
       const { id = randomUUID(), timestamp = new Date(), modelId } = response ?? {};
-      return { ...result, response: { ...result, response: { id, timestamp, modelId } } };
+      return { ...result, id: response?.id, response: { ...result, response: { id, timestamp, modelId } } };
     });
 
   const stream = (parameters: CallOptions) =>
@@ -85,7 +86,8 @@ export function durableModel(given: LanguageModel, run: Run, maxRetries: number 
         });
         if (failure) throw failure.error;
         const usage = relay.chunks.find((chunk) => chunk.type === "finish")?.usage;
-        return { content: relay.chunks, usage, response: merged(relay.chunks) };
+        const id = relay.chunks.flatMap((chunk) => (chunk.type === "response-metadata" && chunk.id) || []).at(-1);
+        return { content: relay.chunks, usage, id, response: merged(relay.chunks) };
       }).then(
         (saved) => relay.finish(saved),
         (error: unknown) => (relay.isOpen ? relay.fail(error) : reject(error)),
@@ -103,6 +105,8 @@ type Retry = ReturnType<typeof prepareRetries>["retry"];
 interface Answer<T> {
   content: (Generated["content"][number] | Chunk)[];
   usage?: Generated["usage"];
+  /** The id of the vendor's response. */
+  id?: string;
   /** What a replay needs. */
   response: T;
 }

@@ -280,6 +280,16 @@ export type CallPage = {
   next: number | null;
 };
 
+/** A page of the keys of which something still counts. */
+export type BudgetKeyPage = {
+  /** Sorted by key. */
+  keys: KeyBalance[];
+  /** The `cursor` of the next page; null on the last page. */
+  next_cursor: string | null;
+  /** At a router: the regions that take no requests, and are left out. */
+  missing_regions?: string[];
+};
+
 /** The spend and the budgets of tenants. */
 export type BudgetList = {
   /** Sorted by tenant. A router adds up all regions, unless each has limits of its own. */
@@ -492,6 +502,29 @@ export type ModelCall = {
   usage: Tokens;
   /** Their cost in millionths of a US dollar. */
   cost_microusd: number;
+};
+
+/**
+ * What a key has spent. Each session brings its own limits: these are those of the last one that spent
+ * under any.
+ */
+export type KeyBalance = {
+  /** The key. */
+  key: string;
+  /** What it has spent in its period. */
+  spent: Spend;
+  /** What people have added to its limits in that period, by resuming its sessions. */
+  raised: Spend;
+  /** Its limit of cost in millionths of a US dollar, without `raised`; null for none. */
+  cost_microusd: number | null;
+  /** Its limit of tokens, without `raised`; null for none. */
+  tokens: number | null;
+  /** For how long a call counts, in milliseconds; null for the calendar month. */
+  period_ms: number | null;
+  /** When it last spent under a limit; null if it has not. */
+  limited_at: string | null;
+  /** Whether a limit is reached. */
+  exceeded: boolean;
 };
 
 /** What a tenant has spent, and may spend. */

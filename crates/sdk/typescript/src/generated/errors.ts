@@ -269,11 +269,6 @@ export class UnsupportedType extends OrchestraError {
   static readonly code = "unsupported_type";
 }
 
-/** The handler of the session has refused the update. The detail is its reason. */
-export class UpdateRefused extends OrchestraError {
-  static readonly code = "update_refused";
-}
-
 /**
  * The node accepts no writes, for example because its disk is full. No data was lost; writes resume
  * automatically.

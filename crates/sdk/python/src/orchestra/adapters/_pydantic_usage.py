@@ -63,6 +63,7 @@ def usage_of(response: messages.ModelResponse) -> Usage:
         cache_written_tokens=used.cache_write_tokens,
         reasoning_tokens=used.details.get("reasoning_tokens", 0),
         cost_usd=None if used.cost is None else float(used.cost),
+        response_id=response.provider_response_id or "",
     )
 
 

@@ -77,6 +77,8 @@ def usage_of(message: AIMessage) -> Usage:
         cached_tokens=sent.get("cache_read") or 0,
         cache_written_tokens=sent.get("cache_creation") or 0,
         reasoning_tokens=used.get("output_token_details", {}).get("reasoning") or 0,
+        # LangChain drops the id of a stream, so the cluster's endpoint repeats it as its fingerprint.
+        response_id=str(about.get("id") or about.get("system_fingerprint") or ""),
     )
 
 
