@@ -81,6 +81,11 @@ case ${1:-} in
     crates/sdk/typescript/bench.sh "$programs/orchestra" || status=1
     exit $status
     ;;
+  turns) ## Checks that the 100th message of a chat costs a worker at most twice what the second does: QUICK=1.
+    deploy/dev/setup.sh testing
+    build_optimized
+    loadtest/turns/run.sh "$programs/orchestra" ${QUICK:+1}
+    ;;
   chat) ## Compares chat calls through Orchestra and LiteLLM's proxy with those to the vendor itself: QUICK=1.
     build_optimized
     loadtest/chat/run.sh "$programs/orchestra" ${QUICK:+--quick}

@@ -257,7 +257,8 @@ definitions:
         default: 100000
         description: >-
           How much of the history a model is sent, estimated at four bytes a token, and 1,500 tokens for a picture or
-          for 75 KiB of a PDF. The new message, the system message and the tools come on top.
+          for 75 KiB of a PDF. The new message, the system message and the tools come on top. An exchange of an
+          adapter counts at least 3,125 tokens, or a 32nd of the context if that is less.
       on_overflow:
         enum: [trim, fail]
         default: trim

@@ -17,6 +17,9 @@ use super::{Summary, UsedTool, Window, late_note, tokens};
 const OPENING: &str = "conversation:begin";
 /// Maximum size of the exchanges that a worker is sent, in bytes. A framework's messages may have pictures.
 const HISTORY_BYTES_MAX: u64 = 16 << 20;
+/// What an exchange of a framework counts at least, so that the default context has 32 of them. Frameworks and vendors'
+/// clients convert every message for every call, which would make a long chat several times as costly as a short one.
+const FRAMEWORK_TOKENS_MIN: u64 = 3_125;
 /// Number of exchanges that are read at once.
 const EXCHANGES_PER_SCAN: usize = 64;
 
@@ -264,10 +267,13 @@ fn reply(
     let size = |tools: &[UsedTool]| tools.iter().map(UsedTool::bytes).sum::<usize>();
     let whole = size(&tools);
     UsedTool::fit(&mut tools, pin.settings.context_tokens);
-    // A framework's own messages have the whole results.
-    let tokens =
-        tokens(prompt.len() + answer.len() + if ending.format.is_some() { whole } else { size(&tools) });
-    let exchange = offload(prompt.len() + answer.len() + whole, || {
+    let said = prompt.len() + answer.len();
+    let tokens = match ending.format {
+        // A framework's own messages have the whole results.
+        Some(_) => tokens(said + whole).max(FRAMEWORK_TOKENS_MIN.min(pin.settings.context_tokens / 32)),
+        None => tokens(said + size(&tools)),
+    };
+    let exchange = offload(said + whole, || {
         let note = late_note(view, &row, (id, session));
         let mut question = json!({"prompt": prompt, "files": null, "tools": tools, "note": note});
         if let Some(format) = ending.format {
