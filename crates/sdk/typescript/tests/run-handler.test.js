@@ -1,6 +1,7 @@
 // `runHandler`, which needs no node.
 
 import assert from "node:assert/strict";
+import { hash, randomInt } from "node:crypto";
 import { test } from "node:test";
 import { generateText, stepCountIs, streamText, tool } from "ai";
 import { currentTask, TaskFailed } from "orchestra-sdk";
@@ -156,6 +157,45 @@ test("a lock of an earlier run is released", async () => {
   const handler = (task) =>
     navigator.locks.request("desk", async () => [await task.run("a", () => 1), await task.run("b", () => 2)]);
   assert.deepEqual((await runHandler(handler)).output, [1, 2]);
+});
+
+test("no right handler differs, and none repeats a part", async (t) => {
+  const seed = process.env.SEED ?? randomInt(2 ** 31);
+  t.diagnostic(`SEED=${seed}`);
+  let drawn = 0;
+  const below = (limit) => hash("sha1", `${seed} ${drawn++}`, "buffer")[0] % limit;
+  const program = (depth, mayWait) => {
+    const kinds = ["part", "part", "fail", ...(mayWait ? ["sleep", "child"] : [])];
+    const all = depth > 0 ? [...kinds, "all", "each", "nest"] : kinds;
+    const [kind, number] = [all[below(all.length)], drawn];
+    const length = kinds.includes(kind) ? 0 : 1 + below(3);
+    return [kind, number, Array.from({ length }, () => program(depth - 1, mayWait && kind !== "nest"))];
+  };
+  for (let round = 0; round < Number(process.env.ROUNDS ?? 5); round++) {
+    const made = [];
+    const work = async (kind, number, inner) => {
+      made.push(number);
+      await new Promise((resolve) => setTimeout(resolve, number % 3));
+      if (kind === "fail") throw new Error(`${number}`);
+      return [Math.random(), await play([], ["each", 0, inner])];
+    };
+    const play = async (order, [kind, number, inner]) => {
+      const [task, results] = [currentTask(), []];
+      if (kind === "all") return Promise.all(inner.map((one) => play(order, one)));
+      if (kind === "sleep") return (await task.sleep(number)) ?? null;
+      if (kind === "child") return task.call("echo", number);
+      if (kind === "each") for (const one of inner) results.push(await play(order, one));
+      else results.push(await task.run("part", () => work(kind, number, inner)).catch(String), order.push(number));
+      return results;
+    };
+    const handler = async (task) => {
+      const order = [];
+      return [await play(order, task.input), await task.call("echo", order)];
+    };
+    const steps = ["each", 0, [1, 2, 3].map(() => program(2, true))];
+    await runHandler(handler, steps, { children: { echo: (given) => given }, concurrentWaits: true });
+    assert.equal(made.length, new Set(made).size, JSON.stringify(steps));
+  }
 });
 
 for (const ask of [generateText, streamText]) {

@@ -19,6 +19,7 @@ from .values import from_json
 
 # A handler for which nothing but so many timers have happened in a row would probably go on for ever.
 _TIMERS_MAX = 1000
+_NOTES = ("#format", "#usage", "#set", "conversation:")
 
 
 @dataclass(frozen=True)
@@ -99,9 +100,7 @@ class Script:
 
     def is_part(self, result: wire.SavedResult) -> bool:
         """As opposed to the end of a wait, or a note of the SDK."""
-        is_note = result.name.startswith(("#format", "#usage", "#set", "conversation:")) or result.name.endswith(
-            "#canceled"
-        )
+        is_note = result.name.startswith(_NOTES) or result.name.endswith("#canceled")
         return not is_note and result.name not in self._opened
 
     async def answer(self, waits: Sequence[wire.Awaited]) -> wire.SavedResult | None:
