@@ -46,9 +46,13 @@ async fn repeating_model(request: String) -> axum::response::Response {
 }
 
 async fn with_repeating_model(directory: &std::path::Path, nodes: usize) -> (Cluster, Api) {
+    with_model(directory, nodes, axum::Router::new().fallback(repeating_model)).await
+}
+
+async fn with_model(directory: &std::path::Path, nodes: usize, model: axum::Router) -> (Cluster, Api) {
     let listener = tokio::net::TcpListener::bind(any_port()).await.unwrap();
     let config = node_config(&[format!("http://{}/v1", listener.local_addr().unwrap())], 30_000);
-    tokio::spawn(axum::serve(listener, axum::Router::new().fallback(repeating_model)).into_future());
+    tokio::spawn(axum::serve(listener, model).into_future());
     let cluster = Cluster::start(directory, nodes, &config).await.unwrap();
     let api = Api::new(&cluster.url(0)).unwrap();
     (cluster, api)
@@ -115,6 +119,52 @@ async fn a_conversation_that_outgrows_the_context_loses_its_older_half_or_fails(
     assert_eq!(full["error"]["code"], "conversation_full");
     assert_eq!(say(&api, &workflow, "ann", " ").await["error"]["code"], "invalid_messages");
     assert_eq!(say(&api, &workflow, "bob", "z").await["output"], "z");
+}
+
+/// Calls the tool that the user names last, and answers with its result. Otherwise, answers with all that it was sent.
+async fn desk_model(request: String) -> String {
+    let request: Value = request.parse().unwrap();
+    let last = request["messages"].as_array().unwrap().last().unwrap();
+    let text = last["content"].as_str().unwrap();
+    let call = |name: &str, arguments: &str| json!({"tool_calls": [{"id": "c", "type": "function", "function": {"name": name, "arguments": arguments}}]});
+    let message = match text.rsplit('\n').next().unwrap() {
+        _ if last["role"] == "tool" => json!({"content": text}),
+        _ if text.starts_with("Summarize") => json!({"content": "Ann has asked for a refund."}),
+        "refund" => call("refund", "{}"),
+        "cancel" => call("withdraw_approval", r#"{"number":1}"#),
+        "look" => json!({"content": request["messages"].to_string()}),
+        _ => json!({"content": "Noted."}),
+    };
+    let reason = if message["content"].is_null() { "tool_calls" } else { "stop" };
+    json!({"choices": [{"message": message, "finish_reason": reason}]}).to_string()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_later_message_withdraws_an_approval_and_the_history_keeps_tools_and_a_summary() {
+    let temp = tempfile::tempdir().unwrap();
+    let (_cluster, api) = with_model(temp.path(), 1, axum::Router::new().fallback(desk_model)).await;
+    let (user, mut workflow) = ("ann+shop@example.com", chat(json!({"context_tokens": 1_000})));
+    let steps = json!([{"id": "amount", "value": "20"}, {"id": "check", "wait": {"approval": "amount"}}]);
+    workflow["steps"][0]["agent"]["tools"] =
+        json!([{"name": "refund", "description": "Pays.", "steps": steps}]);
+    let body = json!({"workflow": workflow, "input": {"user": user, "text": "refund"}});
+    let refund = api.post("/v1/sessions", &body).await.unwrap();
+
+    assert_eq!(say(&api, &workflow, user, "cancel").await["output"], "The request is withdrawn.");
+    let refund = until_ended(&api, refund["id"].as_str().unwrap()).await;
+    assert!(refund["output"].as_str().is_some_and(|text| text.contains("has withdrawn")), "{refund}");
+    let seen = say(&api, &workflow, user, "look").await["output"].to_string();
+    let places = ["called withdraw_approval", "was sent before the last 1", "called refund"]
+        .map(|text| seen.find(text));
+    assert!(places[0].is_some() && places.is_sorted(), "{seen}");
+
+    for text in ["long ".repeat(700).as_str(), "more"] {
+        say(&api, &workflow, user, text).await;
+    }
+    let conversation = api.get(&format!("/v1/conversations/{user}")).await.unwrap();
+    assert_eq!(conversation["summary"], "Ann has asked for a refund.");
+    let seen = say(&api, &workflow, user, "look").await["output"].to_string();
+    assert!(seen.contains("Ann has asked for a refund.") && !seen.contains("called refund"), "{seen}");
 }
 
 /// Starts the session of a message, unless the same number has done so. Returns its id.
