@@ -44,6 +44,7 @@ BREAKS = (
     Break("For probes, use `node_availability`", findings=("label node of orchestra_uptime_total is gone",)),
     Break("Repeat them after `Retry-After`"),
     Break("Read it without long pauses"),
+    Break("Deploy such code as a"),
     Break("send them once the turn has ended"),
     Break("Set a higher `limits.steps`"),
     Break("Split it into several steps"),

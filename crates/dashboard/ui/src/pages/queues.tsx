@@ -12,6 +12,7 @@ import { count, ms, plural } from '../format';
 import { useLoad } from '../load';
 import { changed, type PageProps } from '../location';
 import { nodeNames } from './cluster';
+import { Versions } from './versions';
 
 const LETTERS_MAX = 100;
 const RETRIES_AT_ONCE = 4;
@@ -127,9 +128,11 @@ export function Queues({ query }: PageProps): JSX.Element {
       may('cluster.read') ? getLocal<Api.Cluster>('/v1/cluster', signal) : null,
     ]),
   );
-  const state = ({ limit, waiting, workers }: Api.Queue) =>
+  const state = ({ limit, waiting, workers, missing_versions: missing }: Api.Queue) =>
     limit === 0 ? (
       <State name="paused" />
+    ) : missing ? (
+      <State name={`no worker of version ${[...new Set(Object.values(missing))].join(', ')}`} tone="bad" />
     ) : workers === 0 ? (
       <State name="no worker" tone={waiting ? 'bad' : 'quiet'} />
     ) : (
@@ -186,6 +189,7 @@ export function Queues({ query }: PageProps): JSX.Element {
                 }
                 columns={[
                   ['Worker', (of) => of.name, 'text'],
+                  workers.some((of) => of.version) && ['Version', (of) => of.version, 'text'],
                   regionColumn(workers),
                   ['Queues', (of) => of.queues.join(', '), 'text'],
                   [
@@ -204,6 +208,7 @@ export function Queues({ query }: PageProps): JSX.Element {
           </>
         )}
       </Await>
+      <Versions />
       {may('sessions.read') && <DeadLetters query={query} />}
     </>
   );
