@@ -15,6 +15,18 @@ from orchestra.testing import Chat, Child, Decide, Question, ReplayDiffers, Sign
 DAY = 86400
 
 
+def test_a_part_takes_an_object_whose_class_has_no_module():
+    made = type("Made", (), {"__module__": None})()
+
+    async def handler(task):
+        return await asyncio.create_task(branch(task))
+
+    async def branch(task):
+        return await task.run("part", bool, made)
+
+    assert run_handler(handler).output is True
+
+
 def test_each_part_is_made_once_by_a_run_that_has_replayed_all_before():
     made, runs = [], []
 

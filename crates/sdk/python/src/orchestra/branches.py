@@ -218,7 +218,8 @@ def _members(value: Any) -> list[Any]:
         return [value.data, value.media_type, value.name]
     if kind is functools.partial:
         return [value.func, value.args, value.keywords]
-    if kind.__module__.partition(".")[0] in (__package__, "asyncio", "builtins"):
+    # A class that is made at run time, as by protobuf, may have `None` as its module.
+    if str(kind.__module__).partition(".")[0] in (__package__, "asyncio", "builtins"):
         # Such as the task itself, whose id and attempt change.
         return []
     try:

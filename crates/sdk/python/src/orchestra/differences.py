@@ -139,7 +139,7 @@ def _copy(value: Any, depth: int) -> _Copy:
 def _is_of_library(kind: type) -> bool:
     """The objects of frameworks are full of times and random ids, and the task has an id of its own in each run."""
     path = getattr(sys.modules.get(kind.__module__), "__file__", None) or ""
-    return "-packages" in path or kind.__module__.startswith(f"{__package__}.")
+    return "-packages" in path or str(kind.__module__).startswith(f"{__package__}.")
 
 
 def _difference(place: str, first: _Copy, later: _Copy) -> str | None:

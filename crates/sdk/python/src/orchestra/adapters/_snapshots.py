@@ -306,7 +306,7 @@ def _attributes(kind: type) -> tuple[list[str], list[str]]:
 @_by_class
 def _is_own(kind: type) -> bool:
     """Whether a class is the application's. If that is installed like a library, it is one that uses this SDK."""
-    package = kind.__module__.partition(".")[0]
+    package = str(kind.__module__).partition(".")[0]
     if package in ("orchestra", *sys.stdlib_module_names):
         return False
     file = getattr(sys.modules.get(kind.__module__), "__file__", None) or ""
