@@ -11,11 +11,11 @@ use machine::{
     ResolveStep, SessionLimits, SessionStatus, StartSession, Value, Work, apply, pending_effects, replay,
 };
 
-fn session() -> SessionId {
+pub(crate) fn session() -> SessionId {
     SessionId::new(RegionId(0), ShardId(0), 1)
 }
 
-fn start(definition: &Definition) -> StartSession {
+pub(crate) fn start(definition: &Definition) -> StartSession {
     StartSession {
         version: 0,
         session: session(),
@@ -31,12 +31,12 @@ fn start(definition: &Definition) -> StartSession {
     }
 }
 
-fn resolve(Work { session, step, dispatch, .. }: Work, resolution: Resolution) -> Command {
+pub(crate) fn resolve(Work { session, step, dispatch, .. }: Work, resolution: Resolution) -> Command {
     let started_at = Timestamp::from_millis(1);
     Command::ResolveStep(ResolveStep { session, step, dispatch, started_at, resolution, report: None })
 }
 
-fn run(tables: &mut MemoryTables, command: Command) {
+pub(crate) fn run(tables: &mut MemoryTables, command: Command) {
     let output = apply(tables, &Input { now: Timestamp::from_millis(1), command });
     assert!(!matches!(output.outcome, Outcome::Refused(_)), "{:?}", output.outcome);
 }

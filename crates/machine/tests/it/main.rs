@@ -29,3 +29,4 @@ mod tokens;
 mod tree_changes;
 mod trees;
 mod updates;
+mod versions;
