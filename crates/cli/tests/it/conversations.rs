@@ -126,7 +126,10 @@ async fn desk_model(request: String) -> String {
     let request: Value = request.parse().unwrap();
     let last = request["messages"].as_array().unwrap().last().unwrap();
     let text = last["content"].as_str().unwrap();
-    let call = |name: &str, arguments: &str| json!({"tool_calls": [{"id": "c", "type": "function", "function": {"name": name, "arguments": arguments}}]});
+    let call = |name: &str, arguments: &str| {
+        let function = json!({"name": name, "arguments": arguments});
+        json!({"tool_calls": [{"id": "c", "type": "function", "function": function}]})
+    };
     let message = match text.rsplit('\n').next().unwrap() {
         _ if last["role"] == "tool" => json!({"content": text}),
         _ if text.starts_with("Summarize") => json!({"content": "Ann has asked for a refund."}),

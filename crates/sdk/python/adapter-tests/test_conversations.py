@@ -65,7 +65,10 @@ def test_an_agent_continues_with_its_own_messages(framework, way, requests):
     _, ending = turn(saying(framework, script("Bye."), way), exchanges=exchanges, summary_note="Summary.")
     said = [item for item in requests[-1] if item.get("role") not in ("system", "developer")]
     kinds = [item.get("role") or item["type"] for item in said]
-    assert kinds[-4:] in (["assistant", "tool", "assistant", "user"], ["function_call", "function_call_output", "assistant", "user"])
+    assert kinds[-4:] in (
+        ["assistant", "tool", "assistant", "user"],
+        ["function_call", "function_call_output", "assistant", "user"],
+    )
     assert all(text in json.dumps(said) for text in ("Summary.", "T-7", "<parcel>", "In Oslo."))
     assert json.dumps(requests[-1]).count("Be brief.") <= 1
     assert len(ending["messages"]) == 2

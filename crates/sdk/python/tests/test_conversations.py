@@ -40,7 +40,7 @@ def play(handler, saved, state=""):
 def test_a_turn_has_the_history_and_ends_with_its_changes():
     async def handler(task):
         assert task.history == TURN["history"]
-        with pytest.raises(TaskFailed, match="cannot change `task.state`"):
+        with pytest.raises(TaskFailed, match="a part cannot change"):
             await task.run("change", lambda: task.state["cart"]["items"].append("x"))
         assert await task.run("read", lambda: task.state) == task.state
         del task.state["gone"]

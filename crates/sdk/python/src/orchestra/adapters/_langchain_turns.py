@@ -1,4 +1,4 @@
-"""An agent of LangChain as a turn in a conversation. A middleware sees no run, so each call of the model tells of it."""
+"""An agent of LangChain as a turn in a conversation. A middleware sees no run, so each call of its model tells."""
 
 from __future__ import annotations
 
