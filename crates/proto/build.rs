@@ -26,6 +26,8 @@ const BOXED: &[&str] = &[
     "UpdateToken.update.create",
     "ResolveStep.resolution.replied",
     "SessionRow.tree",
+    "SessionRow.review",
+    "Admission.trial",
     "ResolveStep.resolution.child",
     "ResolveStep.resolution.opened",
     "SavedResult.part",
@@ -46,6 +48,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     fs::write(out.join("descriptors.bin"), public.encode_to_vec())?;
     tonic_prost_build::configure()
         .bytes(".orchestra")
+        .boxed("Save.recorded")
+        .boxed("Saved.recorded")
         .codec_path("crate::codec::SmallBuffers")
         .compile_fds(public)?;
     let storage = BOXED.iter().fold(tonic_prost_build::configure(), |config, field| config.boxed(field));

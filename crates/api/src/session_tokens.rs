@@ -82,12 +82,22 @@ pub enum TokenRight {
     Send,
     /// List the exchanges of the conversation.
     History,
+    /// Give scores, in the name of the token's maker.
+    Score,
 }
 
 impl TokenRight {
     /// Every right.
-    pub const ALL: [Self; 7] =
-        [Self::Stream, Self::Read, Self::Signal, Self::Approve, Self::Cancel, Self::Send, Self::History];
+    pub const ALL: [Self; 8] = [
+        Self::Stream,
+        Self::Read,
+        Self::Signal,
+        Self::Approve,
+        Self::Cancel,
+        Self::Send,
+        Self::History,
+        Self::Score,
+    ];
 
     /// What it allows. The path of each operation names a session or a conversation.
     #[must_use]
@@ -100,6 +110,7 @@ impl TokenRight {
             Self::Cancel => &[Operation::CancelSession],
             Self::Send => &[Operation::SendMessage],
             Self::History => &[Operation::ListExchanges],
+            Self::Score => &[Operation::ScoreSession],
         }
     }
 

@@ -31,6 +31,7 @@ const DEVELOPER: &[Right] = &[
     Right::SessionsCancel,
     Right::SessionsRetry,
     Right::SessionsFork,
+    Right::SessionsScore,
     Right::WorkflowsApply,
     Right::SchedulesWrite,
     Right::MemoryWrite,
@@ -44,7 +45,7 @@ const OPERATOR: &[Right] = &[
     Right::QueuesWrite,
     Right::CacheClear,
 ];
-const APPROVER: &[Right] = &[Right::SessionsApprove];
+const APPROVER: &[Right] = &[Right::SessionsApprove, Right::SessionsScore];
 const WORKER: &[Right] = &[Right::QueuesWork];
 const AUDITOR: &[Right] = &[
     Right::SessionsExport,

@@ -92,6 +92,9 @@ enum Command {
     /// Run the tests of workflows, with scripted answers and skipped time. Does not need a node. Exit code 3 if one
     /// fails.
     Test(commands::test::TestArgs),
+    /// Try a changed workflow or handler on past sessions, and compare answers, scores, cost and time. Only models are
+    /// called: tools, signals and decisions are those that were recorded. Exit code 3 if a trial does not complete.
+    Eval(Box<commands::eval::EvalArgs>),
     /// Validate workflow files. Does not need a node.
     Validate {
         /// Workflow files.
@@ -253,6 +256,7 @@ async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::List { what, remote } => commands::short::list(&what, remote).await,
         Command::Init(args) => commands::init::init(&args),
         Command::Test(args) => commands::test::test(&args),
+        Command::Eval(args) => Box::pin(commands::eval::eval(*args)).await,
         Command::Validate { files } => commands::workflows::validate(&files),
         Command::Sessions(command) => commands::sessions::run(command).await,
         Command::Inbox(args) => commands::inbox::inbox(args).await,

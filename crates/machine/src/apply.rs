@@ -104,6 +104,7 @@ pub(crate) fn apply_one<T: Tables>(
         }
         Command::LimitQueue { tenant, queue, limit } => queue::set_limit(tables, (tenant, queue), *limit),
         Command::Versions(update) => crate::versions::update(tables, update, effects),
+        Command::Review { session, update } => crate::review::update(tables, now, *session, update),
         Command::LimitTenant { tenant, budget } => spend::set_budget(tables, tenant, *budget),
         Command::ResumeTenant { tenant } => {
             spend::resume(tables, now, tenant, effects);

@@ -274,6 +274,13 @@ pub enum Command {
     },
     /// Records a version of workers, or pins a session to one; since feature level 5.
     Versions(Box<crate::VersionUpdate>),
+    /// Scores a session, even one that has ended, or notes what a trial has found; since feature level 5.
+    Review {
+        /// The session.
+        session: SessionId,
+        /// The update.
+        update: Box<crate::ReviewUpdate>,
+    },
     /// Sets whether `geo` sessions go on without waiting for another cluster; since feature level 3.
     SetDegraded(bool),
     /// Sets whether an operator has drained a location of the shard's clusters; since feature level 5.

@@ -54,6 +54,8 @@ pub enum Feature {
     Placement,
     /// Sessions are pinned to versions of their workers.
     WorkerVersions,
+    /// A session can be a [trial](crate::Trial) of another, and has [scores](crate::Score).
+    Trials,
     /// Tasks take part in conversations, which have a state and a summary, and whose exchanges have their tool calls. A
     /// turn that waits for a person gives up its conversation, and a later one can withdraw the approval.
     Turns,
@@ -78,6 +80,7 @@ impl Feature {
             | Self::FractionalDurations
             | Self::Ledger
             | Self::WorkerVersions
+            | Self::Trials
             | Self::World
             | Self::Turns
             | Self::Placement => 5,

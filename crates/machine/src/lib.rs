@@ -59,6 +59,7 @@ mod queue;
 mod region_use;
 mod report;
 mod resolution;
+mod review;
 mod row;
 mod schedule;
 mod session;
@@ -70,6 +71,7 @@ mod tables;
 mod tally;
 mod tenant;
 mod token;
+mod trial;
 mod updates;
 mod versions;
 mod waits;
@@ -125,6 +127,7 @@ pub use queue::{QueueLimit, queue_limits};
 pub use region_use::RegionUse;
 pub use report::{CachedAnswer, Call, Charge, Pricing, Report, TokenDetails, Usage, excerpt};
 pub use resolution::{Pause, Resolution, ResolveStep, SavedResult, TaskWait};
+pub use review::{Finding, Review, ReviewUpdate, Score};
 pub use row::{
     Durability, Embedding, IdempotencyRow, MemoryChangeRow, MemoryRow, MemoryUsageRow, NamespaceRow,
     OutputRef, PendingRow, ScopeKind, ScopeRow, SessionError, SessionRow, SessionStatus, SessionUsage,
@@ -158,6 +161,7 @@ pub use tenant::{
     Quota, QuotaLimits, TenantRow, TenantStatus, TenantUpdate, read_tenant, tenant_ranges, tenant_rows,
 };
 pub use token::{TOKENS_PER_TENANT_MAX, Token, TokenId, TokenRow, TokenUpdate, read_token, read_tokens};
+pub use trial::{TRIAL_LABEL, Trial};
 pub use updates::{
     UpdateReply, is_reserved_signal, published, read_update_reply, update_name, update_signal,
 };

@@ -83,6 +83,16 @@ pub const UPDATE_NAME_BYTES_MAX: usize = 64;
 pub const PUBLISHED_MAX: usize = 64;
 /// Bytes of a published value.
 pub const PUBLISHED_BYTES_MAX: usize = 64 * 1024;
+/// Names of the scores of a session.
+pub const SCORES_MAX: usize = 16;
+/// Bytes of the comment on a score, and of what a finding has of a call's arguments.
+pub const COMMENT_BYTES_MAX: usize = 512;
+/// Trials that are kept of one session.
+pub const TRIALS_MAX: usize = 256;
+/// Queues and live tools that a trial names.
+pub const TRIAL_NAMES_MAX: usize = 32;
+/// Findings that a trial keeps.
+pub const FINDINGS_MAX: usize = 32;
 
 /// Timers fired per command. Bounds the cost of one log entry.
 pub const TIMERS_PER_COMMAND: usize = 256;

@@ -80,9 +80,11 @@ impl Part {
     pub const PUBLISHED: &'static str = "published";
     /// The kind of a result that closes the task's question whose name is its subject.
     pub const WITHDRAWAL: &'static str = "withdrawal";
+    /// The kind of a number that becomes the session's score whose name is its subject.
+    pub const SCORE: &'static str = "score";
     /// The kinds that have a subject.
-    pub const WITH_SUBJECT: [&'static str; 4] =
-        [Self::REPLY, Self::REFUSAL, Self::PUBLISHED, Self::WITHDRAWAL];
+    pub const WITH_SUBJECT: [&'static str; 5] =
+        [Self::REPLY, Self::REFUSAL, Self::PUBLISHED, Self::WITHDRAWAL, Self::SCORE];
 
     /// Size of its values and texts, in bytes.
     #[must_use]

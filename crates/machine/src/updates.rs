@@ -122,6 +122,7 @@ impl<T: Tables> Update<'_, T> {
                 self.tables.put(Key::Signal(self.id, name, seq), Row::Present);
             }
             Some((Part::WITHDRAWAL, name)) => self.withdraw_question(step, row, name),
+            Some((Part::SCORE, name)) => self.row.save_score(self.now, name, saved),
             _ => {}
         }
     }

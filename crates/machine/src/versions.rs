@@ -82,7 +82,9 @@ impl SessionRow {
     /// The version that gets its tasks of a queue; empty if it is not pinned.
     #[must_use]
     pub fn version_for(&self, queue: &str) -> &str {
-        self.pins.iter().find(|pin| pin.queue == queue).map_or("", |pin| &pin.version)
+        let pinned = self.pins.iter().find(|pin| pin.queue == queue).map(|pin| &pin.version);
+        let tried = || self.trial().filter(|trial| trial.runs_queue(queue)).map(|trial| &trial.version);
+        pinned.or_else(tried).map_or("", String::as_str)
     }
 }
 

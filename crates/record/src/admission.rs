@@ -1,5 +1,7 @@
 //! When sessions begin: requests, and the rows of those that wait.
 
+use std::sync::Arc;
+
 use ids::Timestamp;
 use machine::{Admission, IfLocked, Lock, LockRow, Priority, QueuedRow};
 
@@ -32,6 +34,7 @@ pub(super) fn encode(of: &Admission) -> Option<storage::Admission> {
         delay_ms,
         fairness_key: of.fairness_key.clone(),
         budgets: of.budgets.iter().map(super::key_budget::encode).collect(),
+        trial: of.trial.as_deref().map(super::review::encode_trial),
         fairness_weight: of.fairness_weight,
     })
 }
@@ -54,6 +57,7 @@ pub(super) fn decode(of: Option<storage::Admission>) -> Result<Admission, Error>
         lock,
         fairness_key: of.fairness_key,
         budgets: of.budgets.into_iter().map(super::key_budget::decode).collect(),
+        trial: of.trial.map(|trial| super::review::decode_trial(*trial)).transpose()?.map(Arc::new),
         fairness_weight: of.fairness_weight,
     })
 }

@@ -16,8 +16,8 @@ use super::{
         to_digest, to_durability, to_failure, to_idempotency, to_labels, to_limits, to_ownership, to_report,
         to_saved_result, to_session, to_step, to_step_option, to_u16, to_u128, to_unclean_end, unclean_end,
     },
-    conversation, definition, history, import, ledger, memory, missing, schedule, spend, tenant, tenure,
-    token, tree, waits,
+    conversation, definition, history, import, ledger, memory, missing, review, schedule, spend, tenant,
+    tenure, token, tree, waits,
 };
 use proto::{
     envelope::Error,
@@ -171,6 +171,7 @@ pub(super) fn encode(command: &Command) -> storage::Command {
         Command::SetDrained { location, is_drained: true } => Kind::Drain(location.clone()),
         Command::SetDrained { location, is_drained: false } => Kind::Undrain(location.clone()),
         Command::Versions(update) => Kind::UpdateVersions(crate::versions::encode_update(update)),
+        Command::Review { session, update } => Kind::UpdateReview(review::encode_update(*session, update)),
         Command::SetDegraded(degraded) => Kind::SetDegraded(*degraded),
         Command::RecordRegionUse(uses) => Kind::RecordRegionUse(crate::region_use::encode_command(uses)),
         Command::RecordOwnership { of, ownership } => Kind::RecordOwnership(storage::RecordOwnership {
@@ -414,6 +415,7 @@ pub(super) fn decode(command: storage::Command) -> Result<Command, Error> {
         Kind::Drain(location) => Command::SetDrained { location, is_drained: true },
         Kind::Undrain(location) => Command::SetDrained { location, is_drained: false },
         Kind::UpdateVersions(update) => Command::Versions(Box::new(crate::versions::decode_update(update)?)),
+        Kind::UpdateReview(update) => review::decode_update(update)?,
         Kind::SetDegraded(degraded) => Command::SetDegraded(degraded),
         Kind::SetArchiving(archives) => Command::SetArchiving(archives),
         Kind::Archived(archived) => Command::Archived(decode_archived(&archived)?),

@@ -24,6 +24,7 @@ mod memory;
 mod names;
 mod outcome;
 mod region_use;
+mod review;
 mod row;
 mod schedule;
 mod spend;
@@ -197,6 +198,7 @@ pub fn command_len(command: &Command) -> usize {
         Command::Cancel { reason, .. } => reason.len(),
         Command::ClaimKey { tenant, key, .. } => tenant.len() + key.len(),
         Command::Versions(update) => versions::update_len(update),
+        Command::Review { update, .. } => review::update_len(update),
         Command::CountStopped { calls, .. } => calls.len() * BASE,
         Command::Ledger(update) => ledger::update_len(update, BASE),
         Command::Once { command, .. } => command.as_deref().map_or(0, command_len),

@@ -352,6 +352,7 @@ fn encode_session(row: &SessionRow) -> storage::SessionRow {
         stopped: (row.stopped != machine::Usage::default()).then(|| usage(row.stopped)),
         account: ledger::encode_account(&row.account),
         pins: row.pins.iter().map(crate::versions::encode_pin).collect(),
+        review: row.review.as_deref().map(crate::review::encode),
     }
 }
 
@@ -406,6 +407,7 @@ fn decode_session(row: storage::SessionRow) -> Result<SessionRow, Error> {
             .map(|first| (first, Dispatch(row.first_approval_dispatch))),
         stopped: to_usage(row.stopped),
         pins: row.pins.into_iter().map(crate::versions::decode_pin).collect(),
+        review: row.review.map(|review| crate::review::decode(*review)).transpose()?.map(Arc::new),
         account: row.account.map(ledger::decode_account).unwrap_or_default(),
     })
 }

@@ -132,7 +132,9 @@ fn read_page(group: &Group, from: &Key, end: &Key, since: Timestamp) -> Result<P
 fn select(view: &View<'_>, row: (Key, Row), since: Timestamp) -> Option<(String, Orphan)> {
     match row {
         (Key::ByTenant(tenant, _, id), _) => {
-            (view.session(id)?.updated_at >= since).then_some((tenant, Orphan::Session(id)))
+            // No import takes a trial.
+            (view.session(id).filter(|row| row.trial().is_none())?.updated_at >= since)
+                .then_some((tenant, Orphan::Session(id)))
         }
         (Key::Memory(id, key), Row::Memory(row)) => {
             let Some(Row::Namespace(namespace)) = view.get(&Key::Namespace(id)) else { return None };

@@ -144,7 +144,16 @@ pub(crate) fn own_usage(view: &impl Read, id: SessionId, row: &SessionRow) -> Us
 pub(crate) fn summary(id: SessionId, row: Arc<SessionRow>) -> Summary {
     let row = Arc::unwrap_or_clone(row);
     let usage = usage(&row);
+    let machine::Review { scores, trials, findings } = row.review.as_deref().cloned().unwrap_or_default();
+    let is_compared = row.trial().is_some() || !trials.is_empty();
     Summary {
+        scores: scores.into_iter().filter_map(score).collect(),
+        trial: row.trial().map(|trial| api::sessions::Trial {
+            original: Text(trial.original),
+            findings: findings.into_iter().map(finding).collect(),
+        }),
+        trials: trials.into_iter().map(Text).collect(),
+        working_ms: working_ms(&row).filter(|_| is_compared),
         parent: row.parent().map(|parent| Text(parent.session)),
         children: row.tree.as_ref().map(|tree| tree.children).filter(|children| *children > 0),
         paused: row.paused().map(Pause::from),
@@ -161,10 +170,28 @@ pub(crate) fn summary(id: SessionId, row: Arc<SessionRow>) -> Summary {
         events: row.next_seq.0,
         usage,
         own_usage: None,
-        working_ms: None,
         error: row.error.map(|error| to_failure(&error.failure)),
         progress: None,
     }
+}
+
+/// How long a session that has ended has run without waits for people.
+pub(crate) fn working_ms(row: &SessionRow) -> Option<f64> {
+    let has_clock = row.account.is_kept && row.status.is_ended();
+    has_clock.then(|| std::time::Duration::from_micros(row.account.worked_micros).as_secs_f64() * 1e3)
+}
+
+/// `None` for one that is no number, as an imported history may have it.
+fn score((score, at): (machine::Score, ids::Timestamp)) -> Option<(String, api::sessions::Score)> {
+    let machine::Score { name, value, comment, by } = score;
+    Some((
+        name,
+        api::sessions::Score { value: serde_json::from_str(&value).ok()?, comment, by, at: Text(at) },
+    ))
+}
+
+fn finding(machine::Finding { kind, name, input }: machine::Finding) -> api::sessions::Finding {
+    api::sessions::Finding { kind: kind.into(), name, input }
 }
 
 pub(crate) fn to_failure(failure: &machine::Failure) -> Failure {

@@ -31,6 +31,7 @@ mod streams;
 mod task;
 mod timeouts;
 mod transfers;
+pub mod trials;
 mod unsent;
 
 pub use delivery::Delivery;

@@ -163,6 +163,8 @@ pub struct Assignment {
     pub renewal: Option<u64>,
     /// What the step needs of its worker.
     pub resources: Option<api::Resources>,
+    /// Whether it belongs to a trial, so that only a worker may get it which runs nothing but calls of models.
+    pub is_trial: bool,
 }
 
 impl Assignment {
@@ -198,6 +200,7 @@ impl From<Assignment> for api::Task {
             journal: of.journal,
             resources: of.resources,
             feature_level: 0,
+            trial: of.is_trial,
         }
     }
 }
@@ -282,6 +285,7 @@ mod tests {
                 timeout_ms: 0,
                 traceparent: String::new(),
                 resources: None,
+                is_trial: false,
                 saved: Vec::new(),
                 journal: None,
                 renewal,

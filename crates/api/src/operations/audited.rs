@@ -44,6 +44,7 @@ impl Operation {
             | Self::ServeMcp
             | Self::SignalSession
             | Self::UpdateSession
+            | Self::ScoreSession
             | Self::ContinueImport
             | Self::SendMessage
             | Self::WriteRecords

@@ -179,6 +179,10 @@ operations! {
         grpc(SessionService.RetrySession, Session, Never, Timed);
     ForkSession: Api, SessionsFork,
         http(POST "/v1/sessions/{id}/fork", Session, WithKey, Timed);
+    StartTrial: Api, SessionsFork,
+        http(POST "/v1/sessions/{id}/trials", Session, WithKey, Counted);
+    ScoreSession: Api, SessionsScore,
+        http(POST "/v1/sessions/{id}/scores", Session, Idempotent, Timed);
     ExportSession: Api, SessionsExport,
         http(GET "/v1/sessions/{id}/history", Session, Read, Timed);
     ImportSession: Api, SessionsImport,

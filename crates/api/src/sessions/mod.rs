@@ -5,6 +5,7 @@ mod pauses;
 mod requests;
 mod responses;
 mod start;
+mod trials;
 mod updates;
 
 use serde_json::Value;
@@ -25,6 +26,7 @@ pub use self::{
         BATCH_STARTS_MAX, BatchRequest, BatchResult, BatchResults, StartQuery, StartRequest, StartResponse,
         Started, WAIT_MS_MAX, check_batch, durability,
     },
+    trials::{Finding, RecordedTools, SCORE, START_TRIAL, Score, ScoreRequest, Trial, TrialRequest},
     updates::{PUBLISHED, Published, UPDATE, UpdateQuery, UpdateRequest, Updated},
 };
 use crate::{
@@ -47,6 +49,8 @@ pub(crate) const ENDPOINTS: &[&dyn Describe] = &[
     &CANCEL,
     &RETRY,
     &RESUME,
+    &SCORE,
+    &START_TRIAL,
     &DELETE,
 ];
 

@@ -159,6 +159,10 @@ pub struct ListQuery {
     #[serde(default, skip_serializing_if = "Not::not")]
     #[schemars(extend("default" = false))]
     pub own_usage: bool,
+    /// Include trials, which are otherwise listed only by `parent`, or by the label `orchestra.trial`.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    #[schemars(extend("default" = false))]
+    pub trials: bool,
 }
 
 impl Default for ListQuery {
@@ -181,6 +185,7 @@ impl Default for ListQuery {
             orphaned: false,
             progress: false,
             own_usage: false,
+            trials: false,
         }
     }
 }

@@ -48,7 +48,8 @@ pub struct Summary {
     /// a fork or an import has copied. These add up over sessions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub own_usage: Option<Spend>,
-    /// With `own_usage`, once it has ended: how long it has run without waits for people, in milliseconds.
+    /// Once it has ended: how long it has run without waits for people, in milliseconds. Only with `own_usage`, for a
+    /// trial, and for a session that has any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub working_ms: Option<f64>,
     /// Why it failed.
@@ -65,6 +66,15 @@ pub struct Summary {
     /// Why it gets no new work, while it is paused. Its status is `waiting` then.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub paused: Option<Pause>,
+    /// Its scores, by name. Absent if there are none.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub scores: BTreeMap<String, super::Score>,
+    /// Set if it is a trial, or the child of one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub trial: Option<super::Trial>,
+    /// The trials that were started of it, oldest first. Absent if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub trials: Vec<Text<SessionId>>,
 }
 
 /// The latest report of a worker about a running task. After a leader change it is missing until the next one.

@@ -44,6 +44,9 @@ pub(crate) struct FilterArgs {
     /// Only sessions that have failed in a task of this queue: its dead letters.
     #[arg(long, value_name = "QUEUE")]
     failed_queue: Option<String>,
+    /// Also the trials that `eval` has started.
+    #[arg(long)]
+    trials: bool,
 }
 
 impl FilterArgs {
@@ -59,6 +62,7 @@ impl FilterArgs {
             max_duration,
             text,
             failed_queue,
+            trials,
         } = self;
         ListQuery {
             status,
@@ -71,6 +75,7 @@ impl FilterArgs {
             max_duration_ms: max_duration,
             text,
             failed_queue,
+            trials,
             ..ListQuery::default()
         }
     }
@@ -81,7 +86,7 @@ fn duration(text: &str) -> Result<u64, &'static str> {
 }
 
 /// Turns an age, a date or a time into a time in RFC 3339.
-fn time(text: &str) -> Result<String, &'static str> {
+pub(super) fn time(text: &str) -> Result<String, &'static str> {
     if let Some(ms) = workflow::duration_ms(text) {
         return Ok(Timestamp(now().0.saturating_sub(ms.saturating_mul(1_000))).to_string());
     }

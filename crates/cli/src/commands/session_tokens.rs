@@ -17,8 +17,8 @@ use crate::{
 
 #[derive(Debug, Args)]
 pub(crate) struct ScopeArgs {
-    /// What the token may do: stream, read, signal, approve or cancel, and in a conversation send or history. Can be
-    /// repeated. By default stream, and with --start also send.
+    /// What the token may do: stream, read, signal, approve, cancel or score, and in a conversation send or history.
+    /// Can be repeated. By default stream, and with --start also send.
     #[arg(long = "right", value_name = "RIGHT", value_parser = right, value_delimiter = ',')]
     rights: Vec<TokenRight>,
     /// For how long it is valid, up to 24h; 1h by default.

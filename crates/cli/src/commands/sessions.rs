@@ -18,6 +18,7 @@ use super::{
     inbox::whole_value,
     retry::{RetryArgs, retry},
     save::{SaveArgs, save},
+    scores::{self, ScoreArgs},
     search::{FilterArgs, search},
     selection::Selection,
     updates::{self, UpdateArgs},
@@ -59,6 +60,9 @@ pub(crate) enum Command {
         /// Count at most this many, beginning with the newest; 10000 by default if a filter needs the sessions.
         #[arg(long)]
         limit: Option<usize>,
+        /// Show the mean of each score. This reads the sessions too.
+        #[arg(long)]
+        scores: bool,
         #[command(flatten)]
         remote: Remote,
     },
@@ -186,6 +190,8 @@ pub(crate) enum Command {
         #[command(flatten)]
         remote: Remote,
     },
+    /// Give a session a score, which replaces the one of that name.
+    Score(ScoreArgs),
     /// Cancel sessions.
     Cancel {
         #[command(flatten)]
@@ -224,8 +230,8 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::List { filter, limit, orphaned, progress, remote } => {
             list(&ListQuery { limit, orphaned, progress, ..filter.into_query() }, &remote).await?;
         }
-        Command::Stats { filter, limit, remote } => {
-            super::stats::run(filter.into_query(), limit, &remote).await?;
+        Command::Stats { filter, limit, scores, remote } => {
+            super::stats::run(filter.into_query(), limit, scores, &remote).await?;
         }
         Command::Profile { id, remote } => super::profile::run(&id, &remote).await?,
         Command::Get { id, stale, remote } => {
@@ -248,6 +254,7 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
             signal.idempotency_key(&key.unwrap_or_else(random_key)).send_with_retries().await?;
         }
         Command::Update(args) => updates::update(args).await?,
+        Command::Score(args) => scores::score(args).await?,
         Command::Published { id, name, remote } => updates::published(&id, name.as_deref(), &remote).await?,
         Command::Approve { id, step, edit, reject, digest, remote } => {
             let decision = match (&edit, &reject) {
@@ -324,7 +331,7 @@ fn heading(session: &Summary) -> [String; 3] {
     [text(&session.id), text(&session.status), text(&session.workflow)]
 }
 
-/// Prints the parent, the children and the pause of a session, where it has them.
+/// Prints the parent, the children, the pause, the original and the scores of a session, where it has them.
 fn print_relations(session: &Summary) {
     if let Some(parent) = session.parent {
         line(format!("child of {parent}"));
@@ -334,6 +341,21 @@ fn print_relations(session: &Summary) {
     }
     if let Some(pause) = &session.paused {
         line(budget::explain(pause));
+    }
+    if let Some(trial) = &session.trial {
+        line(format!("trial of {}", trial.original));
+        for finding in &trial.findings {
+            line(format!("{}: {} {}", text(&finding.kind), text(&finding.name), text(&finding.input)));
+        }
+    }
+    for (name, score) in &session.scores {
+        line(format!(
+            "score {}: {}, by {} {}",
+            text(name),
+            score.value,
+            text(&score.by),
+            text(&score.comment)
+        ));
     }
 }
 

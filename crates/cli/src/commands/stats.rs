@@ -15,7 +15,11 @@ use ids::{Digest, SessionId};
 use machine::SessionStatus;
 use serde::Serialize;
 
-use super::{merged::warn_of_missing, search::search};
+use super::{
+    merged::warn_of_missing,
+    scores::{self, Mean},
+    search::search,
+};
 use crate::{
     Remote,
     client::{Client, Problem},
@@ -62,12 +66,21 @@ struct Stats {
     /// These are of the sessions' own calls, so that the rows add up.
     tokens: u64,
     cost_microusd: u64,
+    /// The ledger has none.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    scores: BTreeMap<String, Mean>,
 }
 
-pub(super) async fn run(filter: ListQuery, limit: Option<usize>, remote: &Remote) -> anyhow::Result<()> {
+pub(super) async fn run(
+    filter: ListQuery,
+    limit: Option<usize>,
+    has_scores: bool,
+    remote: &Remote,
+) -> anyhow::Result<()> {
     let client = remote.client()?;
-    let fits_ledger =
-        limit.is_none() && filter == ListQuery { workflow: filter.workflow.clone(), ..ListQuery::default() };
+    let fits_ledger = limit.is_none()
+        && !has_scores
+        && filter == ListQuery { workflow: filter.workflow.clone(), ..ListQuery::default() };
     let counted = if fits_ledger { read_ledger(&client, filter.workflow.clone()).await? } else { None };
     let mut report = match counted {
         Some(report) => report,
@@ -79,7 +92,10 @@ pub(super) async fn run(filter: ListQuery, limit: Option<usize>, remote: &Remote
     if remote.output == Format::Json {
         print_json(&report);
     } else {
-        table(&TITLES, report.workflows.iter().map(Stats::row));
+        let titles: Vec<_> = TITLES.into_iter().chain(has_scores.then_some("mean scores")).collect();
+        let means = |stats: &Stats| scores::cell(stats.scores.iter().map(|(name, mean)| (name, mean.mean)));
+        let rows = report.workflows.iter();
+        table(&titles, rows.map(|stats| stats.row().into_iter().chain(has_scores.then(|| means(stats)))));
         if report.outside_sessions_microusd > 0 {
             line(format!("calls outside sessions: {}", dollars(report.outside_sessions_microusd)));
         }
@@ -142,6 +158,7 @@ async fn read_ledger(client: &Client, workflow: Option<String>) -> anyhow::Resul
             p95_ms: sessions.p95,
             tokens: spent.tokens_in.saturating_add(spent.tokens_out),
             cost_microusd: spent.cost_microusd,
+            scores: BTreeMap::new(),
         });
     }
     Ok(Some(report))
@@ -251,6 +268,7 @@ impl Stats {
             p95_ms: percentile(95),
             tokens: sum(|spend| spend.tokens),
             cost_microusd: sum(|spend| spend.cost_microusd),
+            scores: scores::means(sessions.iter().map(|session| &session.scores)),
         }
     }
 

@@ -155,6 +155,7 @@ fn sessions_of(command: &Command) -> Vec<SessionId> {
         | Command::Import { session, .. }
         | Command::Delete { session }
         | Command::CountStopped { session, .. }
+        | Command::Review { session, .. }
         | Command::Once { session, .. }
         | Command::ImportSession { session, .. } => vec![*session],
         Command::Schedule {

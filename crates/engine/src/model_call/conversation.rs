@@ -8,7 +8,7 @@ use std::{collections::VecDeque, mem::take, time::Duration};
 use bytes::Bytes;
 use machine::{
     ConversationRow, Exchange, Failure, FailureClass, Feature, Notes, Read, Reply, Report, Resolution,
-    SessionRow, limits, read_conversation,
+    SessionRow, limits,
 };
 use offload::offload;
 use providers::{Answer, Caller, Content, Message, Request, Reuse, Role, Turn, parse_files};
@@ -43,6 +43,8 @@ pub(super) struct Conversation {
     question_billed: usize,
     /// Whether the shard has [`Feature::Turns`], without which the following stay empty.
     has_turns: bool,
+    /// Whether the session is a trial, which adds nothing.
+    is_trial: bool,
     summary: Summary,
     /// The summary that a model has written after the answer.
     new_summary: Option<String>,
@@ -84,6 +86,7 @@ pub(super) fn join(
             question,
             question_billed,
             has_turns,
+            is_trial: rows.session.trial().is_some(),
             ..Default::default()
         });
         if has_turns {
@@ -100,12 +103,13 @@ pub(super) fn join(
 
 /// The name and the row of a session's conversation.
 fn find(view: &impl Read, session: &SessionRow) -> Result<(String, ConversationRow), Failure> {
-    let Some(name) = session.conversation() else {
+    if session.conversation().is_none() && session.trial().is_none() {
         let message =
             "the session was not started in a conversation, as no fork or import is: start a new session";
         return Err(permanent("no_conversation", message.to_owned()));
-    };
-    Ok((name.to_owned(), read_conversation(view, &session.tenant, name).unwrap_or_default()))
+    }
+    let (name, row) = workers::trials::conversation_of(view, session);
+    Ok((name.to_owned(), row))
 }
 
 impl Conversation {
@@ -201,7 +205,7 @@ impl Conversation {
                 Ok(Some(turn)) if self.withdrawals.are_in(turn) => {
                     Box::pin(self.withdrawals.carry_out(job, turn, &mut request)).await;
                 }
-                Ok(None) if self.has_turns => {
+                Ok(None) if self.has_turns && !self.is_trial => {
                     self.tools = used_tools(take(&mut request.turns), self.settings.context_tokens);
                     Box::pin(self.summarize(
                         job,
@@ -280,7 +284,10 @@ impl Conversation {
 
     /// Makes the resolution that completes the step add the exchange as well. `text` is what the model wrote.
     pub(super) fn reply(&self, resolution: Resolution, text: &str) -> Resolution {
-        let Resolution::Completed(output) = resolution else { return resolution };
+        let output = match resolution {
+            Resolution::Completed(output) if !self.is_trial => output,
+            other => return other,
+        };
         let answer = offload(text.len(), || json!(text).to_string()).into();
         let tokens =
             tokens(self.question_billed + text.len() + self.tools.iter().map(UsedTool::bytes).sum::<usize>());

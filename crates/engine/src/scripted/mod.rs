@@ -16,7 +16,7 @@ use machine::{
 };
 use serde_json::Value;
 use workflow::{
-    DeclaredAdmission, ListSource,
+    DeclaredAdmission,
     evaluate::{self, Template},
 };
 
@@ -122,14 +122,7 @@ pub fn names(definition: &Definition, node: u16) -> Vec<String> {
 
 /// Whether the compiler has added the step with this id, to ask a worker for the tools of an agent.
 fn lists_tools(definition: &Definition, id: &str) -> bool {
-    let source = ListSource::Step(id.to_owned());
-    let agents = definition.nodes.iter().filter(|node| id.starts_with(node.name.as_str()));
-    agents.filter_map(|node| workflow::Spec::parse(&node.spec).ok()).any(|spec| match spec.task {
-        workflow::Task::Agent(agent) => {
-            agent.tools.iter().filter_map(|tool| tool.listing.as_ref()).any(|list| list.source == source)
-        }
-        _ => false,
-    })
+    !crate::listings::listed_tools(definition, id).is_empty()
 }
 
 /// Runs a session until it has ended, or nothing more can happen.

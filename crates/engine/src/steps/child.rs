@@ -37,6 +37,8 @@ pub(super) struct Origin {
     key: Option<String>,
     /// Its innermost budget key.
     budget_key: Option<String>,
+    /// Whether it is a trial, and so its children are.
+    pub(super) is_trial: bool,
 }
 
 impl Origin {
@@ -52,6 +54,7 @@ impl Origin {
             tenant: rows.session.tenant.clone(),
             budget_key: rows.session.admission.budgets.last().map(|budget| budget.key.clone()),
             durability: rows.session.durability,
+            is_trial: rows.session.trial().is_some(),
             depth: ancestors.len(),
             descendants: root.tree.as_ref().map_or(0, |tree| tree.descendants as usize),
         })
@@ -69,7 +72,8 @@ impl Origin {
         (declared, definition): (&Declared, &Definition),
         child: &mut ChildStart,
     ) -> Result<(), Failure> {
-        if let Some(declared) = &declared.budget {
+        // No customer pays for a trial.
+        if let Some(declared) = declared.budget.as_ref().filter(|_| !self.is_trial) {
             let given = (&child.input, self.budget_key.as_deref());
             child.budget = Some(Box::pin(key_budgets::of_child(job, (declared, definition), given)).await?);
         }

@@ -26,7 +26,7 @@ use crate::{
     model_call, outbound,
     outcome::{Plan, failed},
     permits::Permit,
-    texts,
+    texts, trials,
     values::{self, saved::Journal},
 };
 
@@ -42,6 +42,8 @@ struct StepInfo {
     trace: TraceContext,
     /// The children whose results a task still lacks.
     ended: Vec<waits::EndedChild>,
+    /// Whether its session is a trial.
+    is_trial: bool,
 }
 
 /// What a worker needs to know about its task, beside the input.
@@ -58,6 +60,8 @@ struct TaskInfo {
     /// Set if it has yet to begin its turn in a conversation.
     turn: Option<workflow::ConversationSettings>,
     budgets: Vec<KeyBudget>,
+    /// Whether its handler is what a trial tries.
+    is_tried: bool,
 }
 
 /// Does the leader's part of the step, and returns what is left to do.
@@ -81,10 +85,12 @@ fn step_info(job: &Job) -> Result<Option<StepInfo>, Failure> {
         let task = || {
             let (tenant, path) = (rows.session.tenant.clone(), rows.values.path(step));
             let rank = Rank::of(&rows.session.admission);
-            let version = match &rows.definition.nodes[usize::from(step.node)].kind {
-                NodeKind::Task { queue } => rows.session.version_for(queue).to_owned(),
-                _ => String::new(),
+            let queue = match &rows.definition.nodes[usize::from(step.node)].kind {
+                NodeKind::Task { queue } => queue.as_str(),
+                _ => "",
             };
+            let version = rows.session.version_for(queue).to_owned();
+            let is_tried = rows.session.trial().is_some_and(|trial| trial.runs_queue(queue));
             let journal = rows.values.journal(rows.row.detail)?;
             let idempotency_key = rows.values.task_key(rows.session, step, journal.renewal.as_ref())?;
             let turn = spec.as_ref().ok().and_then(|spec| turn::to_begin(rows, spec));
@@ -98,6 +104,7 @@ fn step_info(job: &Job) -> Result<Option<StepInfo>, Failure> {
                 rank,
                 version,
                 budgets,
+                is_tried,
             })
         };
         Ok(StepInfo {
@@ -108,6 +115,7 @@ fn step_info(job: &Job) -> Result<Option<StepInfo>, Failure> {
             detail: rows.row.detail,
             trace: job.trace(rows),
             ended: waits::ended_children(job, rows),
+            is_trial: rows.session.trial().is_some(),
         })
     })
 }
@@ -130,7 +138,8 @@ fn passed_on(task: &Task) -> Option<&str> {
 }
 
 async fn plan_with(job: &Job, info: StepInfo, permit: &mut Permit<'_>) -> Result<Plan, Failure> {
-    let (StepInfo { spec, definition, detail, stored, task, trace, .. }, step) = (info, job.work.step);
+    let (StepInfo { spec, definition, detail, stored, task, trace, is_trial, .. }, step) =
+        (info, job.work.step);
     let spec =
         spec.map_err(|error| Failure::new(FailureClass::Permanent, "invalid_spec", error.to_string()))?;
     let node = &definition.nodes[usize::from(step.node)];
@@ -143,6 +152,9 @@ async fn plan_with(job: &Job, info: StepInfo, permit: &mut Permit<'_>) -> Result
     }
     if let (NodeKind::Task { queue }, Some(task)) = (&node.kind, &task) {
         outbound::check_policy(job, &task.tenant, &Use::Queue(queue.clone()))?;
+    }
+    if is_trial && let Some(plan) = Box::pin(trials::plan(job, &spec)).await? {
+        return Ok(plan);
     }
     Ok(match &spec.task {
         // On the heap, as only few steps need the space.

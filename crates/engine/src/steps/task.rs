@@ -5,6 +5,7 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use ids::{ScopeId, Timestamp, TraceContext};
 use machine::{Failure, FailureClass, Node, NodeKind, Read as _, ScopeKind, ScopeRow, Work};
+use proto::api::{Awaited, awaited::Event};
 use workers::{
     Assignment, Ended, Lease, OfferResult, QueueKey, Rank, Slot, TaskId, TaskResult,
     conversation::add_exchange, resolution, short_text, until_durable,
@@ -52,7 +53,7 @@ pub(super) fn assignment(
     check_value_len("the input", input.len())?;
     let (
         NodeKind::Task { queue },
-        Some(TaskInfo { tenant, path, idempotency_key, journal, rank, version, .. }),
+        Some(TaskInfo { tenant, path, idempotency_key, journal, rank, version, is_tried, .. }),
     ) = (&node.kind, task)
     else {
         return Ok(None);
@@ -78,6 +79,7 @@ pub(super) fn assignment(
         journal,
         renewal,
         resources,
+        is_trial: is_tried,
     };
     Ok(Some((Box::new(assignment), rank)))
 }
@@ -120,6 +122,11 @@ pub(crate) async fn await_outcome(job: &Job, mut lease: Lease, started_at: Times
     match ended {
         Ok(Ended::Finished(delivery)) => {
             let accepted = match (resolution(&delivery.result), &delivery.result) {
+                (_, TaskResult::Waits(wait)) if is_trial(job) => {
+                    let event = (!wait.signal.is_empty()).then(|| Event::Signal(wait.signal.clone()));
+                    let awaited = [Awaited { name: wait.name.clone(), for_ms: wait.for_ms, event }];
+                    Box::pin(waits::wait_for_any(job, started_at, &awaited)).await
+                }
                 (Some(resolution), _) => {
                     match add_exchange(&job.context.group, job.work.session, job.work.step, resolution) {
                         Some(resolution) => job.propose(started_at, resolution, None).await,
@@ -150,6 +157,10 @@ pub(crate) async fn await_outcome(job: &Job, mut lease: Lease, started_at: Times
             job.propose(started_at, transient("timeout", message), None).await;
         }
     }
+}
+
+fn is_trial(job: &Job) -> bool {
+    job.context.group.latest().session(job.work.session).is_some_and(|row| row.trial().is_some())
 }
 
 /// Timeout of one attempt of the step in milliseconds; 0 for none.

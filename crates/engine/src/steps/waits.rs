@@ -23,6 +23,7 @@ use crate::{
     job::{Job, StepRows},
     outbound,
     outcome::{failed, permanent},
+    trials::{self, Arrival},
 };
 
 /// Number of waits that are opened at once, so that they share commits.
@@ -74,6 +75,15 @@ async fn open_waits(
         ))
     })?;
     let Some((open, opener)) = read else { return Ok(None) };
+    let mut in_trial = None;
+    if opener.origin.is_trial {
+        match Box::pin(trials::arrival(job, waits)).await? {
+            Some(Arrival::Waits(instead)) => in_trial = Some(instead),
+            Some(Arrival::Result(result)) => return save(job, started_at, vec![result]).await.map(|()| None),
+            None => return Ok(None),
+        }
+    }
+    let waits = in_trial.as_deref().unwrap_or(waits);
     if let ([Awaited { name, for_ms, event }], []) = (waits, &open[..])
         && let None | Some(Event::Signal(_)) = event
     {

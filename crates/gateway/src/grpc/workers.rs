@@ -60,7 +60,7 @@ impl WorkerService for Service {
         else {
             return Err(ApiError::invalid("the first message of a worker must be its hello").into());
         };
-        let (takes_large, takes_batches) = (hello.large_values, hello.batches);
+        let (takes_large, takes_batches, takes_trials) = (hello.large_values, hello.batches, hello.trials);
         until_shards_known(&hello, &self.gateway.node).await?;
         let version = hello.version.clone();
         let mut hello = check(caller.tenant.clone(), hello, &self.gateway.node)?;
@@ -92,6 +92,7 @@ impl WorkerService for Service {
         let (alive, ended) = mpsc::channel::<()>(1);
         let connection = Arc::new(connection);
         let old_worker = (!takes_large).then(|| Arc::downgrade(&connection));
+        let without_trials = (!takes_trials).then(|| Arc::downgrade(&connection));
         tokio::spawn(listen(
             incoming,
             Sender { connection, capacity, caller: Arc::clone(&caller) },
@@ -101,6 +102,7 @@ impl WorkerService for Service {
         let outgoing = Outgoing {
             gateway: Arc::clone(&self.gateway),
             old_worker,
+            without_trials,
             takes_batches,
             feature_level: 0,
             orders,
@@ -283,6 +285,8 @@ struct Outgoing {
     gateway: Arc<Gateway>,
     /// The connection of a worker that understands neither pieces nor journals.
     old_worker: Option<Weak<Connection>>,
+    /// The connection of a worker that would run the task of a trial for real.
+    without_trials: Option<Weak<Connection>>,
     takes_batches: bool,
     /// The lowest of all key shards, when a task was last sent.
     feature_level: u32,
@@ -355,6 +359,10 @@ impl Outgoing {
                     _ => batch.len() + 1 >= BATCH_MAX,
                 };
                 let is_sent = match (&mut order, &self.old_worker) {
+                    (ToWorker::Task(task), _) if task.is_trial && self.without_trials.is_some() => {
+                        self.without_trials.as_ref()?.upgrade()?.finished(task.id, refusal_of_trial());
+                        false
+                    }
                     (ToWorker::Task(task), Some(worker)) => {
                         let connection = worker.upgrade()?;
                         connection.complete(task).await
@@ -367,6 +375,12 @@ impl Outgoing {
             return Some(batch);
         }
     }
+}
+
+fn refusal_of_trial() -> TaskResult {
+    let message = "this worker would run the parts of a trial for real: use the Python or TypeScript SDK of release \
+                   0.5 or later";
+    TaskResult::Failed { code: error::NOT_SUPPORTED.name.into(), message: message.into(), permanent: true }
 }
 
 fn to_message(order: ToWorker, feature_level: u32) -> Message {

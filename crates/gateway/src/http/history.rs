@@ -119,7 +119,7 @@ fn continued(started: &Started) -> Continued {
     }
 }
 
-fn created(started: &Started) -> Response {
+pub(super) fn created(started: &Started) -> Response {
     let status = if started.created { StatusCode::CREATED } else { StatusCode::OK };
     (status, Json(continued(started))).into_response()
 }

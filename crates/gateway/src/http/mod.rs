@@ -34,6 +34,7 @@ mod system;
 mod tenants;
 mod timeline;
 mod tokens;
+mod trials;
 mod updates;
 mod workers;
 mod workflows;

@@ -13,7 +13,8 @@ use axum::{
 use super::{
     approvals, audit, backups, billing, budgets, cache, calls, changes, clock, cluster, conversations,
     doctor, events, health, history, large, mcp, memory, middleware, openai, schedules, session_tokens,
-    sessions, slos, standby, status, stream, system, tenants, timeline, tokens, updates, workers, workflows,
+    sessions, slos, standby, status, stream, system, tenants, timeline, tokens, trials, updates, workers,
+    workflows,
 };
 use crate::state::Gateway;
 
@@ -76,6 +77,8 @@ fn handler(operation: Operation, method: MethodFilter) -> Option<MethodRouter<Ar
         Operation::GetResultFile => on(method, sessions::file),
         Operation::SignalSession => on(method, sessions::signal),
         Operation::UpdateSession => on(method, updates::update),
+        Operation::StartTrial => on(method, trials::start),
+        Operation::ScoreSession => on(method, trials::score),
         Operation::GetPublished => on(method, updates::published),
         Operation::ApproveStep => on(method, approvals::approve),
         Operation::GetApprovalValue => on(method, approvals::value),

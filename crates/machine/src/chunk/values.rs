@@ -151,6 +151,7 @@ impl Command {
             | Self::SetDegraded(_)
             | Self::SetDrained { .. }
             | Self::Versions(_)
+            | Self::Review { .. }
             | Self::RecordOwnership { .. }
             | Self::Audit(_)
             | Self::PutChunk(_)

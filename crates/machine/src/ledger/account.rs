@@ -169,7 +169,9 @@ pub(super) fn attribution(tables: &impl Read, row: &SessionRow, head: &Head) -> 
     let ancestors = row.ancestors(tables);
     let lineage = || core::iter::once(row).chain(ancestors.iter().map(|(_, row)| &**row));
     let label = |name: &String| lineage().flat_map(|row| &row.labels).find(|label| label.0 == *name).cloned();
-    let mut labels: Vec<_> = head.labels.iter().filter_map(label).collect();
+    // A trial has the labels of its original, whose customer does not pay for it.
+    let declared = head.labels.iter().filter(|name| row.trial().is_none() || *name == crate::TRIAL_LABEL);
+    let mut labels: Vec<_> = declared.filter_map(label).collect();
     labels.sort_unstable();
     labels.dedup();
     let root_workflow = ancestors.last().map(|(_, root)| root.workflow.clone()).unwrap_or_default();

@@ -145,11 +145,18 @@ impl<T: Tables> Update<'_, T> {
     }
 
     fn measure(&mut self, indicator: Indicator, sample: Sample) {
+        // Service levels are about real work. The calls of a trial are paid for, and so still count in the bill.
+        if self.row.trial().is_some() {
+            return;
+        }
         let account = &self.row.account;
         cells::record(self.tables, (account.series(indicator, &self.row), self.now), sample, account.is_kept);
     }
 
     fn measure_call(&mut self, indicator: Indicator, (step, provider, model): Callee<'_>, sample: Sample) {
+        if self.row.trial().is_some() {
+            return;
+        }
         let (account, role) = (&self.row.account, bill::role(&self.definition, step));
         let series = SeriesRef { role, provider, model, ..account.series(indicator, &self.row) };
         cells::record(self.tables, (series, self.now), sample, account.is_kept);

@@ -121,6 +121,8 @@ pub struct SessionRow {
     pub account: crate::ledger::Account,
     /// The versions of the workers that get its tasks. No event shows this. Since feature level 5.
     pub pins: Vec<crate::VersionPin>,
+    /// Its scores, its trials, and what it has found as one. Since feature level 5.
+    pub review: Option<Arc<crate::Review>>,
 }
 
 /// What the idempotency keys of a session's effects follow from, together with the place of each step. All copies of

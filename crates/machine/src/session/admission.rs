@@ -4,7 +4,7 @@
 //! and the command that ends a holder lets the next one begin. So no lock is free while a session waits for it. A lock
 //! outlives its session only if it has a minimum holding time, which makes it a rate limit.
 
-use alloc::{boxed::Box, string::String, vec::Vec};
+use alloc::{boxed::Box, string::String, sync::Arc, vec::Vec};
 
 use ids::{SessionId, Timestamp};
 
@@ -30,6 +30,8 @@ pub struct Admission {
     pub fairness_weight: Option<u32>,
     /// The keys that its calls of models count for, the outermost first. Since feature level 5.
     pub budgets: Vec<crate::KeyBudget>,
+    /// Set if it is a trial, or the child of one. Since feature level 5.
+    pub trial: Option<Arc<crate::Trial>>,
 }
 
 /// A lock that sessions of a tenant share.

@@ -183,6 +183,10 @@ impl<T: Tables> Update<'_, T> {
 
     /// Pauses the session and, through notices, its descendants. The time for a decision replaces its time limit.
     pub(crate) fn pause(&mut self, reason: PauseReason) {
+        // Nobody is asked about a trial.
+        if self.row.trial().is_some() {
+            return self.fail_session(None, reason.failure());
+        }
         self.delete_deadline();
         let ms = Some(self.row.limits.decide_within_ms).filter(|ms| *ms > 0);
         let mut from = self.now;

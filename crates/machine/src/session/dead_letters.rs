@@ -17,7 +17,11 @@ impl SessionRow {
     /// The queue of the task that has failed it, if it is a dead letter.
     #[must_use]
     pub fn failed_queue<'a>(&self, definition: &'a Definition) -> Option<&'a str> {
-        let step = self.error.as_ref()?.step.filter(|_| self.status == SessionStatus::Failed)?;
+        let step = self
+            .error
+            .as_ref()?
+            .step
+            .filter(|_| self.status == SessionStatus::Failed && self.trial().is_none())?;
         match &definition.nodes.get(usize::from(step.node))?.kind {
             NodeKind::Task { queue } => Some(queue),
             _ => None,

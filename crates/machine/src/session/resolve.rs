@@ -10,7 +10,7 @@ use crate::{
     apply::{Result, check_len, check_value},
     limits,
     session::update::Update,
-    steps, value_len,
+    steps, trial, value_len,
 };
 
 pub(crate) fn resolve<T: Tables>(
@@ -27,7 +27,8 @@ pub(crate) fn resolve<T: Tables>(
         return Err(Refusal::Stale { given: *dispatch, current });
     }
     let node = update.definition.node(step.node);
-    if !steps::accepts(node, &row, resolution) {
+    let in_trial = update.row.trial().and_then(|_| trial::accepts(&node.kind, resolution));
+    if !in_trial.unwrap_or_else(|| steps::accepts(node, &row, resolution)) {
         return Err(Refusal::WrongResolution);
     }
     check_size(&*update.tables, &row, resolution)?;

@@ -19,6 +19,7 @@ use crate::{
     },
     sketch,
     staging::is_staged,
+    trial,
 };
 
 pub(crate) fn start<T: Tables>(
@@ -76,8 +77,13 @@ pub(crate) fn start_in<T: Tables>(
         let limits = definition.limits.tightened(&start.limits);
         check_room(&*tables, (id, &limits, 0), core::iter::once(&start.input))?;
     }
+    let own_trial = start.admission.trial.as_deref().filter(|_| tree.is_none());
+    let original = own_trial.map(|own| trial::listed(&*tables, start, own)).transpose()?;
     let definition =
         reference_definition(tables, start.definition).ok_or(Refusal::UnknownDefinition(start.definition))?;
+    if let Some((own, original)) = own_trial.zip(original) {
+        trial::put_original(tables, own, original);
+    }
     replace(tables, now, start, effects);
     origin::record_start(tables, now);
 
@@ -109,6 +115,7 @@ pub(crate) fn start_in<T: Tables>(
         keys: keys.clone(),
         first_approval: None,
         pins: Vec::new(),
+        review: None,
         stopped: Usage::default(),
         account: Account::default(),
     };

@@ -82,6 +82,8 @@ impl<T: Tables> Update<'_, T> {
         let root = ancestors.last().map_or(&self.row, |(_, row)| &**row);
         let descendants = root.tree.as_ref().map_or(0, |tree| tree.descendants as usize);
         check_len("number of children in a tree", descendants + 1, limits::DESCENDANTS_MAX)?;
+        let of_trial =
+            self.row.trial().and(self.row.labels.iter().find(|(key, _)| key == crate::TRIAL_LABEL));
         let start = StartSession {
             session: child.session,
             tenant: self.row.tenant.clone(),
@@ -89,7 +91,7 @@ impl<T: Tables> Update<'_, T> {
             version: child.version,
             definition: child.definition,
             input: child.input.clone(),
-            labels: child.labels.clone(),
+            labels: child.labels.iter().chain(of_trial).cloned().collect(),
             // Those of its ancestors bound it as they are, and not by a share of them.
             limits: SessionLimits::default(),
             durability: self.row.durability,

@@ -35,6 +35,8 @@ impl<T: Tables> Update<'_, T> {
     pub(crate) fn enter(&mut self, step: StepId, row: StepRow) {
         let definition = Arc::clone(&self.definition);
         match &definition.node(step.node).kind {
+            // The leader knows how the original's wait has ended.
+            NodeKind::Wait(_) if self.row.trial().is_some() => self.dispatch_step(step, row),
             NodeKind::Wait(wait) => self.enter_wait(step, row, wait),
             NodeKind::Fork { branches } => self.enter_fork(step, row, branches),
             NodeKind::Loop { block, .. } => self.iterate(step, row, *block, 1),

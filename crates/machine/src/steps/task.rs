@@ -88,6 +88,7 @@ impl<T: Tables> Update<'_, T> {
     ) -> Result<(), Refusal> {
         let results = new_results(row, after, results);
         self.check_published(results)?;
+        self.row.check_saved_scores(results)?;
         let outputs = results.iter().filter_map(|saved| saved.result.as_ref().ok());
         self.check_room(outputs, results.iter().map(size_without_output).sum())
     }

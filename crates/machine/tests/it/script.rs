@@ -361,6 +361,7 @@ fn admission(now: Timestamp, rest: &[&str]) -> Admission {
         }),
         fairness_key: String::new(),
         budgets: Vec::new(),
+        trial: None,
         fairness_weight: None,
     }
 }

@@ -26,6 +26,7 @@ fn admissions() -> impl Iterator<Item = Admission> {
             lock: Some(lock),
             fairness_key: String::new(),
             budgets: Vec::new(),
+            trial: None,
             fairness_weight: None,
         }
     });

@@ -22,6 +22,7 @@ pub(crate) fn rows() -> Vec<(String, Key, Row)> {
         keys: None,
         first_approval: None,
         pins: Vec::new(),
+        review: None,
         account: machine::ledger::Account::default(),
         stopped: machine::Usage::default(),
         tenant: "t".into(),

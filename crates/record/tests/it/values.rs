@@ -295,6 +295,7 @@ fn command_name(command: &Command) -> &'static str {
         Command::LimitQueue { .. } => "LimitQueue",
         Command::Token(_) => "Token",
         Command::Versions(_) => "Versions",
+        Command::Review { .. } => "Review",
         Command::Named { .. } => "Named",
         Command::Names(_) => "Names",
         Command::World(_) => "World",

@@ -210,7 +210,7 @@ mod tests {
         assert_eq!(fetched_for(&cache, "abcd").await, 3);
         assert_eq!(fetched_for(&cache, "abcd").await, 0, "another attempt");
         let (results, journal) = position("abcde", 4, 5);
-        cache.lock().append(Save { task: "abcd".into(), after: 4, results, conversation: None }, journal);
+        cache.lock().append(Save { task: "abcd".into(), after: 4, results, ..Save::default() }, journal);
         assert_eq!(fetched_for(&cache, "abcdef").await, 0, "its own result, and the end of a wait");
         assert_eq!(fetched_for(&cache, "abcdefghij").await, 3, "another worker went on");
         assert_eq!(fetched_for(&cache, "abcdefghiXYZ").await, 11, "a takeover lost a result");

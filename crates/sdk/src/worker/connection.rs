@@ -328,6 +328,8 @@ where
             version: self.identity.version.clone().unwrap_or_default(),
             // Tonic already writes the messages that are ready together.
             batches: false,
+            // Its parts do not ask for recorded results.
+            trials: false,
         };
         // The channel is empty, so this does not block.
         let _ = send.send(message(from_worker::Message::Hello(hello))).await;

@@ -182,7 +182,7 @@ impl Parts {
         let _ = self
             .sender
             .send(HandlerMessage::Save(
-                Save { task: self.task.clone(), after, results, conversation: None },
+                Save { task: self.task.clone(), after, results, ..Save::default() },
                 reply,
             ))
             .await;

@@ -38,7 +38,7 @@ impl LateSaves {
                 task: task.to_owned(),
                 after: FIRST_POSITION,
                 results: results.collect(),
-                conversation: None,
+                ..Save::default()
             };
             self.unsent.push(save.clone());
             saves.push(save);

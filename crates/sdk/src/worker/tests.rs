@@ -175,7 +175,7 @@ async fn results_are_sent_again_until_they_are_saved() {
     };
     connection.send(task("t1", vec![saved("known", "7")])).await;
     let expected =
-        Save { task: "t1".into(), after: 1, results: vec![saved("large", "1")], conversation: None };
+        Save { task: "t1".into(), after: 1, results: vec![saved("large", "1")], ..Save::default() };
     assert_eq!(connection.next().await, from_worker::Message::Save(expected.clone()));
     // The node is lost before it answers.
     drop(connection);

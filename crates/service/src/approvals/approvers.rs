@@ -24,7 +24,9 @@ pub struct Decider<'a> {
 
 /// Refuses the label of a client that would pass for that of a node.
 pub(crate) fn check_labels<'a>(mut keys: impl Iterator<Item = &'a String>) -> Result<()> {
-    if let Some(key) = keys.find(|key| [STARTER_LABEL, FORKER_LABEL].contains(&key.as_str())) {
+    if let Some(key) =
+        keys.find(|key| [STARTER_LABEL, FORKER_LABEL, machine::TRIAL_LABEL].contains(&key.as_str()))
+    {
         return Err(ApiError::invalid(format!("labels: only nodes set the label {key:?}")));
     }
     Ok(())

@@ -64,6 +64,16 @@ impl Histories {
     }
 }
 
+/// Refuses to copy a session with these labels if it is a trial, because the copy would be none.
+pub(super) fn check_no_trial(labels: &[(String, String)]) -> Result<()> {
+    if labels.iter().all(|(key, _)| key != machine::TRIAL_LABEL) {
+        return Ok(());
+    }
+    let detail =
+        "the session is a trial, and its copy would call tools for real: start another trial instead";
+    Err(ApiError::new(error::CONFLICT, detail))
+}
+
 /// The lock that a copy takes, of the one that its original has. It has no part in the original's conversation.
 pub(super) fn inherited(lock: Option<Lock>) -> Option<Lock> {
     lock.filter(|lock| !lock.key.starts_with(&conversation_lock("")))

@@ -70,6 +70,7 @@ impl Histories {
     pub async fn import(&self, tenant: &str, export: ImportRequest) -> Result<Started> {
         check_format(&export.format, FORMAT)?;
         let mut history = decode_whole(&export.history)?;
+        copies::check_no_trial(&history.labels)?;
         check_times(&history.events, self.shards.node().clock().wall())?;
         let (_, definition) =
             self.workflows.definition(tenant, &WorkflowRef::Source(export.workflow)).await?;
@@ -127,6 +128,7 @@ impl Histories {
         self.shards.read(source).await?;
         let row = self.store.try_row_of(id)?.filter(|row| row.tenant == tenant);
         let row = row.ok_or_else(|| ApiError::not_found(format!("session {id}")))?;
+        copies::check_no_trial(&row.labels)?;
         let lock = copies::inherited(row.admission.lock.clone());
         let mut new = None;
         if let Some(key) = key {

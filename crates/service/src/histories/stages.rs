@@ -73,6 +73,7 @@ impl Histories {
     ) -> Result<(SessionId, Option<Started>)> {
         check_format(&request.format, FORMAT_IN_PARTS)?;
         let mut head = decode_head(&request.history)?;
+        copies::check_no_trial(&head.labels)?;
         let (_, definition) =
             self.workflows.definition(tenant, &WorkflowRef::Source(request.workflow)).await?;
         check_digest(head.definition, definition.hash)?;

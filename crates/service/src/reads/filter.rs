@@ -14,7 +14,7 @@ use crate::times::parse_time;
 /// How much of an input is searched for a text, in bytes.
 const SEARCHED_BYTES_MAX: usize = 64 << 10;
 
-/// Selects sessions. An empty filter selects all.
+/// Selects sessions. An empty filter selects all but trials.
 #[derive(Debug, Default, PartialEq)]
 pub struct Filter {
     pub(super) status: Option<SessionStatus>,
@@ -31,6 +31,8 @@ pub struct Filter {
     changed: Option<BTreeMap<ShardId, Timestamp>>,
     /// Whether the matches are shown with their own usage.
     pub(super) shows_own_usage: bool,
+    /// Whether trials match too.
+    has_trials: bool,
 }
 
 impl Filter {
@@ -51,6 +53,8 @@ impl Filter {
         };
         let [min, max] =
             [query.min_duration_ms, query.max_duration_ms].map(|ms| ms.map(Duration::from_millis));
+        let names_trials = query.label.as_deref().and_then(|label| label.split_once('='));
+        let names_trials = names_trials.is_some_and(|(key, _)| key == machine::TRIAL_LABEL);
         Ok(Self {
             status: status.transpose()?,
             workflow: query.workflow.clone(),
@@ -64,6 +68,7 @@ impl Filter {
             failed_queue: query.failed_queue.clone(),
             changed: None,
             shows_own_usage: query.own_usage,
+            has_trials: query.trials || names_trials || query.parent.is_some(),
         })
     }
 
@@ -98,7 +103,8 @@ impl Filter {
         let has_changed = |changed: &BTreeMap<ShardId, Timestamp>| {
             changed.get(&id.shard()).is_some_and(|since| row.updated_at >= *since)
         };
-        self.workflow.as_ref().is_none_or(|workflow| row.workflow == *workflow)
+        (self.has_trials || row.trial().is_none())
+            && self.workflow.as_ref().is_none_or(|workflow| row.workflow == *workflow)
             && self.label.as_ref().is_none_or(|label| row.labels.contains(label))
             && self.parent.is_none_or(|id| row.parent().is_some_and(|parent| parent.session == id))
             && self.changed.as_ref().is_none_or(has_changed)

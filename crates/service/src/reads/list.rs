@@ -279,10 +279,10 @@ impl Search<'_> {
         }
         if self.filter.matches_state(&walk.view, id, &row, self.now) {
             let own_usage = self.filter.shows_own_usage.then(|| show::own_usage(&walk.view, id, &row).into());
-            let has_clock = own_usage.is_some() && row.account.is_kept && row.status.is_ended();
-            let working_ms =
-                has_clock.then(|| Duration::from_micros(row.account.worked_micros).as_secs_f64() * 1e3);
-            walk.found.push((sort_key, Summary { own_usage, working_ms, ..show::summary(id, row) }));
+            let working_ms = show::working_ms(&row).filter(|_| own_usage.is_some());
+            let summary = show::summary(id, row);
+            let working_ms = working_ms.or(summary.working_ms);
+            walk.found.push((sort_key, Summary { own_usage, working_ms, ..summary }));
         }
     }
 

@@ -183,6 +183,7 @@ impl Begin {
             fairness_key,
             fairness_weight: self.fairness_weight,
             budgets,
+            trial: None,
         }
     }
 }

@@ -17,6 +17,7 @@ mod overload;
 mod region;
 mod response;
 mod shard_choice;
+mod trials;
 mod turns;
 mod types;
 

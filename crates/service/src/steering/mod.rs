@@ -2,6 +2,7 @@
 
 mod resume;
 mod retry;
+mod scores;
 
 use std::{sync::Arc, time::Duration};
 
@@ -9,7 +10,7 @@ use api::{Result, error};
 use consensus::Group;
 use engine::Admitted;
 use ids::SessionId;
-use machine::{Command, Durability, Name, SessionStatus, hash};
+use machine::{Command, Durability, Name, SessionRow, SessionStatus, hash};
 use offload::offload;
 use workflow::payload::Payload;
 
@@ -95,6 +96,24 @@ impl Steering {
             .await
     }
 
+    /// Deletes the trials of a session that is about to be deleted, because they have its input and its results.
+    async fn delete_trials(&self, group: &Group, id: SessionId) -> Result<()> {
+        // A replica that lags may not know the latest.
+        self.shards.read(group).await?;
+        let row = self.store.try_row_of(id)?.filter(|row| row.status.is_ended());
+        for &session in row.iter().flat_map(|row| &row.review).flat_map(|review| &review.trials) {
+            let is_own = |row: &Arc<SessionRow>| row.trial().is_some_and(|trial| trial.original == id);
+            let Some(trial) = self.store.try_row_of(session)?.filter(is_own) else { continue };
+            // A refusal means that it has ended, or has been removed, meanwhile.
+            if !trial.status.is_ended() {
+                let reason = "its original is deleted".to_owned();
+                self.shards.propose_any(group, Command::Cancel { session, reason }).await?;
+            }
+            self.shards.propose_any(group, Command::Delete { session }).await?;
+        }
+        Ok(())
+    }
+
     /// Deletes a session that has ended, with everything about it.
     pub async fn delete(&self, tenant: &str, id: SessionId) -> Result<()> {
         let group = match self.store.check_owner(tenant, id).await {
@@ -105,6 +124,7 @@ impl Steering {
                 return Err(missing);
             }
         };
+        Box::pin(self.delete_trials(group, id)).await?;
         let row = || self.store.try_row_of(id);
         let is_geo = row()?.is_some_and(|row| row.durability == Durability::Geo);
         if let Err(refused) = self.shards.propose(group, Command::Delete { session: id }).await {

@@ -68,6 +68,7 @@ pub(crate) fn session_row(steps: u8) -> SessionRow {
         keys: None,
         first_approval: None,
         pins: Vec::new(),
+        review: None,
         account: machine::ledger::Account::default(),
         stopped: machine::Usage::default(),
         tenant: "t".into(),

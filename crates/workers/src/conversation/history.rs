@@ -158,7 +158,9 @@ impl Summary {
             return Self::default();
         }
         let text = |value: &machine::Value| serde_json::from_slice::<String>(&view.content(value)?).ok();
-        let stored = read_notes(view, row.id).summary.as_ref().and_then(text).unwrap_or_default();
+        // It covers what lies before the context. A trial may begin there, and must not learn what came after it.
+        let stored = read_notes(view, row.id).summary.filter(|_| row.context_from > 1);
+        let stored = stored.as_ref().and_then(text).unwrap_or_default();
         let bytes_max = usize::try_from(context_tokens).unwrap_or(usize::MAX).min(SUMMARY_BYTES_MAX);
         let (mut summary, mut read_tokens) = (Self { stored, trimmed: Vec::new(), bytes_max }, 0);
         for number in (row.context_from.max(1)..first).rev() {

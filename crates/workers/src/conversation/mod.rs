@@ -16,4 +16,7 @@ pub use self::{
     requests::{ApprovalId, WITHDRAWN, withdraw},
     turn::{add_exchange, opening},
 };
-pub(crate) use self::{requests::answer, turn::Pin};
+pub(crate) use self::{
+    requests::answer,
+    turn::{OPENING, Pin, results},
+};

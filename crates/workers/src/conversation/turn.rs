@@ -3,8 +3,8 @@
 use consensus::Group;
 use ids::{Seq, SessionId, StepId};
 use machine::{
-    EventData, Exchange, Failure, FailureClass, Key, Notes, Part, Pause, Read, Reply, Resolution, Row,
-    SavedResult, SessionRow, StepDetail, read_conversation, read_notes,
+    ConversationRow, EventData, Exchange, Failure, FailureClass, Key, Notes, Part, Pause, Read, Reply,
+    Resolution, Row, SavedResult, SessionRow, StepDetail, read_conversation, read_notes,
 };
 use offload::offload;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -14,7 +14,7 @@ use workflow::{ConversationSettings, OnOverflow};
 use super::{Summary, UsedTool, Window, late_note, tokens};
 
 /// The name of a turn's first result, by which the SDKs know a turn.
-const OPENING: &str = "conversation:begin";
+pub(crate) const OPENING: &str = "conversation:begin";
 /// Maximum size of the exchanges that a worker is sent, in bytes. A framework's messages may have pictures.
 const HISTORY_BYTES_MAX: u64 = 16 << 20;
 /// What an exchange of a framework counts at least, so that the default context has 32 of them. Frameworks and vendors'
@@ -63,20 +63,19 @@ fn plain(value: Value) -> String {
     if let Value::String(text) = value { text } else { value.to_string() }
 }
 
-/// The first result of a turn. `fields` is an object with what it says about the turns that wait.
+/// The first result of a turn in the conversation with this name and row. `fields` is an object with what it says about the turns that wait.
 ///
 /// # Errors
 ///
 /// The conversation takes no further message, or has just been deleted.
 pub fn opening(
     view: &impl Read,
-    (tenant, name): (&str, &str),
+    (name, row): (&str, ConversationRow),
     settings: ConversationSettings,
     mut fields: Value,
 ) -> Result<SavedResult, Failure> {
     let failure =
         |class, code: &str, what: &str| Failure::new(class, code, format!("conversation {name:?} {what}"));
-    let row = read_conversation(view, tenant, name).unwrap_or_default();
     if row.bytes >= settings.bytes_max {
         let what = "has reached its size: delete it, or raise `conversation.size`";
         return Err(failure(FailureClass::Permanent, "conversation_full", what));
@@ -177,8 +176,8 @@ pub fn add_exchange(
     Some(replied.unwrap_or(resolution))
 }
 
-/// The results that a task has saved, newest first.
-fn results(view: &impl Read, session: SessionId, step: StepId) -> Vec<SavedResult> {
+/// The calls of tools that a task has saved, and the results that begin and end its turn, newest first.
+pub(crate) fn results(view: &impl Read, session: SessionId, step: StepId) -> Vec<SavedResult> {
     let (mut results, mut next) = (Vec::new(), None);
     if let Some(StepDetail::Saved { last, .. }) = view.step(session, step).map(|row| row.detail) {
         next = Some(last);

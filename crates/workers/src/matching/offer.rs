@@ -108,6 +108,7 @@ impl Matching {
             renewal: assignment.renewal,
             idempotency_key: Some(assignment.idempotency_key),
             resources: assignment.resources,
+            trial: assignment.is_trial,
             from: me.0,
             more,
         };

@@ -132,7 +132,7 @@ mod tests {
             task: String::new(),
             after,
             results: tokens.iter().map(result).collect(),
-            conversation: None,
+            ..api::Save::default()
         }
     }
 

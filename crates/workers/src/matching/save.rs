@@ -39,7 +39,7 @@ impl Matching {
 
     /// Saves results. Returns `None` if the sender must try again.
     pub(crate) async fn save(&self, id: TaskId, tenant: &str, save: api::Save) -> Option<api::Saved> {
-        let api::Save { task, after, mut results, conversation } = save;
+        let api::Save { task, after, mut results, conversation, recorded } = save;
         let refused = |code: &str, message: String| {
             let refused = TaskFailure { code: code.to_owned(), message, permanent: true };
             Some(api::Saved { task: task.clone(), refused: Some(refused), ..api::Saved::default() })
@@ -60,6 +60,10 @@ impl Matching {
             let conversation_json = Box::pin(crate::conversation::answer(group, id, call)).await?;
             return Some(api::Saved { task: task.clone(), conversation_json, ..api::Saved::default() });
         }
+        if let Some(call) = recorded {
+            let answer = Box::pin(crate::trials::answer(group, id, &call)).await?;
+            return Some(api::Saved { task: task.clone(), ..answer });
+        }
         let has_items =
             |result: &api::SavedResult| result.part.as_ref().is_some_and(|part| !part.items.is_empty());
         if results.iter().any(has_items) && !group.latest().shard().has(Feature::PartItems) {
@@ -69,8 +73,8 @@ impl Matching {
             result.part.as_ref().is_some_and(|part| Part::WITH_SUBJECT.contains(&part.kind.as_str()))
         };
         if results.iter().any(has_subject) && !group.latest().shard().has(Feature::Updates) {
-            let message = "replies, published values and withdrawals need a higher feature level: run `orchestra \
-                           cluster finalize`";
+            let message = "replies, published values, scores and withdrawals need a higher feature level: run \
+                           `orchestra cluster finalize`";
             return refused("not_supported", message.to_owned());
         }
         self.end_answers(id, &results);
@@ -151,6 +155,10 @@ impl Matching {
         if kind == Part::STATE && result.as_ref().is_ok_and(|state| !state.starts_with(b"{")) {
             return Err(format!("the state in {name:?} must be a JSON object"));
         }
+        let is_number = |value: &machine::Value| serde_json::from_slice::<f64>(value).is_ok();
+        if kind == Part::SCORE && !result.as_ref().is_ok_and(is_number) {
+            return Err(format!("the score in {name:?} must be a number"));
+        }
         let has_input = (1..=limits::PART_DETAIL_BYTES_MAX).contains(&input_json.len());
         let input = has_input.then(|| json("the input", input_json)).transpose()?;
         let failure_data = (!failure_json.is_empty()).then(|| json("the data", failure_json)).transpose()?;
@@ -174,7 +182,8 @@ fn subject(kind: &str, input_json: &str) -> Result<String, String> {
     if !Part::WITH_SUBJECT.contains(&kind) {
         return Ok(String::new());
     }
-    let most = if kind == Part::PUBLISHED { limits::UPDATE_NAME_BYTES_MAX } else { limits::NAME_BYTES_MAX };
+    let is_named = [Part::PUBLISHED, Part::SCORE].contains(&kind);
+    let most = if is_named { limits::UPDATE_NAME_BYTES_MAX } else { limits::NAME_BYTES_MAX };
     let subject =
         serde_json::from_str::<String>(input_json).ok().filter(|text| (1..=most).contains(&text.len()));
     subject

@@ -148,6 +148,7 @@ impl Pool {
             journal: offer.journal,
             renewal: offer.renewal,
             resources: offer.resources,
+            is_trial: offer.trial,
         };
         let worker = self.assign(Box::new(assignment), NodeId(offer.from), offer.more);
         peer::Offered { worker: worker.as_deref().unwrap_or_default().to_owned() }

@@ -98,6 +98,7 @@ pub(super) fn admission(now: Timestamp, how: u8) -> Admission {
         },
         fairness_key: String::new(),
         budgets: Vec::new(),
+        trial: None,
         fairness_weight: None,
     }
 }

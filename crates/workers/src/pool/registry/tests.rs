@@ -40,6 +40,7 @@ fn assignment(number: u64, queue_name: &str) -> Box<Assignment> {
         timeout_ms: 1_000,
         traceparent: String::new(),
         resources: None,
+        is_trial: false,
         renewal: None,
         idempotency_key: String::new(),
         saved: Vec::new(),
