@@ -72,7 +72,7 @@ def test_text_reaches_clients_while_a_node_writes(node, client, vendor):
             texts.append(item.text)
             if item.text.endswith("will"):
                 vendor.release("hold")
-    assert "".join(texts) == "it will hold now\n"
+    assert "".join(texts) == "it will hold now"
 
 
 def test_a_retry_goes_on_inside_of_subgraphs_that_run_side_by_side(node, client, vendor):

@@ -16,6 +16,7 @@ from typing import Any, TypeVar
 from . import wire
 from .branches import BRANCH_DIGITS, DATA_DIGITS, Branches
 from .failure import TaskFailed, cut
+from .transcript import Transcript
 
 # Results before this one have the names of release 0.3.
 FORMAT = {"name": "#format", "output_json": "2"}
@@ -112,6 +113,8 @@ class Scope:
     """Failures that count only if the function goes on after them."""
     usages: list[dict[str, Any]] = field(default_factory=list)
     """What the function has reported about calls of models."""
+    transcript: Transcript | None = None
+    """What it has said for the session's stream."""
     objections: list[Record] = field(default_factory=list)
     """Rejections and edits that have been passed over."""
     owner: Call | None = None

@@ -62,7 +62,7 @@ class Part:
     """Whether the name alone finds the result, whichever asyncio task makes the call and whatever its arguments are.
     Calls that may happen in either order then need different names."""
     kind: Literal["", "model", "tool"] = ""
-    """What the dashboard shows it as. A part that reports usage is by default the call of a model."""
+    """What the dashboard and the stream show it as. A part that reports usage is by default the call of a model."""
     input: object = None
     """What the part was given, for the dashboard. It is left out if it is not JSON, or has more than 64 KiB."""
 

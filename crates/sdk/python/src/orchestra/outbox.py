@@ -56,6 +56,6 @@ class Outbox:
         if isinstance(item, str):
             return wire.FromWorker(progress={"task": item, "text": self._reports.pop(item)})
         if isinstance(item, Output):
-            text = item.take()
-            return wire.FromWorker(output={"task": item.task, "text": text}) if text else None
+            output = {"task": item.task, "text": item.take(), "answers": item.take_answers()}
+            return wire.FromWorker(output=output) if output["text"] or output["answers"] else None
         return item

@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
+from typing import Any
 
 # Maximum bytes of a task that wait to be sent. With `_DROPPED`, they stay within what a node takes at once.
 _BYTES_MAX = 255 << 10
 _DROPPED = b"\n[output dropped]\n"
+# What a piece of an answer takes at a node beside its text, roughly.
+_PIECE_BYTES = 128
 
 
 class Output:
@@ -19,6 +22,25 @@ class Output:
         self._lock = threading.Lock()
         self._unsent = bytearray()
         self._is_full = self._is_closed = False
+        self._answers: list[dict[str, Any]] = []
+        self._answer_bytes = 0
+
+    def write_answer(self, piece: dict[str, Any]) -> None:
+        """A piece that does not fit is dropped, and clients get the rest of its answer when that is saved."""
+        size = _PIECE_BYTES + len(piece.get("text", "").encode())
+        with self._lock:
+            if self._is_closed or self._answer_bytes + size > _BYTES_MAX:
+                return
+            is_first = not self._answers
+            self._answers.append(piece)
+            self._answer_bytes += size
+        if is_first:
+            self._announce(self)
+
+    def take_answers(self) -> list[dict[str, Any]]:
+        with self._lock:
+            answers, self._answers, self._answer_bytes = self._answers, [], 0
+        return answers
 
     def write(self, text: str) -> None:
         with self._lock:

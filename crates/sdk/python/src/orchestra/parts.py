@@ -17,6 +17,7 @@ from .options import Part, Usage, usage_fields, with_retries
 from .processes import is_interrupt
 from .published import Publisher
 from .pump import Pump, Result, Send, Suspended
+from .transcript import Transcript
 from .values import is_unicode, small_json
 from .waits import Wait, racing
 
@@ -104,6 +105,15 @@ class Parts:
     @property
     def journal(self) -> Journal:
         return self._pump.journal
+
+    @property
+    def transcript(self) -> Transcript | None:
+        """That of the part which the caller is in."""
+        return self._scope().transcript
+
+    @transcript.setter
+    def transcript(self, transcript: Transcript | None) -> None:
+        self._scope().transcript = transcript
 
     def refuse(self, refused: TaskFailed) -> NoReturn:
         """Ends the task with a failure, even if a framework catches it. Works in any thread."""
@@ -292,9 +302,11 @@ class Parts:
             result = {"output_json": await self._encode(call, output, is_typed)}
             return result, None
         finally:
-            if part.kind or input_json or inner.usages:
+            items, inner.transcript = inner.transcript.items if inner.transcript else [], None
+            if part.kind or input_json or inner.usages or items:
                 duration_ms = round((self._loop.time() - began) * 1000)
-                self._describe(result, {"kind": part.kind, "input_json": input_json, "duration_ms": duration_ms}, inner)
+                described = {"kind": part.kind, "input_json": input_json, "duration_ms": duration_ms, "items": items}
+                self._describe(result, described, inner)
             del self._pump.running[call]
             self._pump.wake()
 

@@ -19,9 +19,11 @@ class StreamItem:
     """To resume after it."""
     type: str
     """`delta`: append `text`. `reset`: discard what the step has got since its last `committed`. `committed`: that is
-    final. `ended`: the session has ended."""
+    final. `ended`: the session has ended. `tool_called`, `tool_result`, `approval_requested` and `approval_decided`
+    report these facts."""
     step: str | None = None
-    """The path of the step. A `reset` without one discards everything, and the stream begins again."""
+    """The path of the step. The answer of a handler's model is a step of its own, `TASK/CALL`. A `reset` without one
+    discards everything, and the stream begins again."""
     dispatch: int | None = None
     """The step's dispatch, for `delta` and `committed`."""
     kind: str | None = None
@@ -33,11 +35,35 @@ class StreamItem:
     reason: str | None = None
     """For `reset`: `restarted`, `failed`, `canceled`, `revised` or `takeover`."""
     seq: int | None = None
-    """For `committed`: the number of the event."""
+    """For `committed`, tools and approvals: the number of the event."""
     turn: int | None = None
     """For `committed`: the agent's turn, if it has called tools and goes on."""
     status: str | None = None
     """For `ended`: the status of the session."""
+    agent: str | None = None
+    """The agent that writes, or calls the tool."""
+    call: str | None = None
+    """Identifies a call of a model within the session."""
+    tool: str | None = None
+    """The name of the tool."""
+    tool_call: str | None = None
+    """Pairs a `tool_result` with the latest `tool_called` that has it."""
+    arguments: str | None = None
+    """For `tool_called`: JSON, shortened above 16 KiB."""
+    result: str | None = None
+    """For `tool_result`: a text or JSON, shortened above 16 KiB."""
+    failed: bool | None = None
+    """For `tool_result`: whether that is an error."""
+    prompt: str | None = None
+    """For `approval_requested`: what a task asks."""
+    value: str | None = None
+    """For `approval_requested`: what is to be approved, as JSON. `None` above 64 KiB."""
+    digest: str | None = None
+    """For `approval_requested`: to send with the decision, like `step`."""
+    until: str | None = None
+    """For `approval_requested`: when it times out, in RFC 3339."""
+    decision: str | None = None
+    """For `approval_decided`: `approve`, `edit` or `reject`."""
 
 
 class StreamText:
@@ -91,7 +117,10 @@ class Printer:
         if item.type == "delta" and item.kind in self._kinds and item.text:
             self._has_printed = True
             self._open.setdefault(step, set()).add(item.kind or "")
-            self._write(f"{step} (reasoning) | " if item.kind == "reasoning" else f"{step} | ", item.text)
+            # The path of a handler's call does not tell its agent.
+            agent = "" if step.rpartition("/")[2] == item.agent else (item.agent or "").replace("\n", " ")
+            note = "reasoning" if item.kind == "reasoning" else agent
+            self._write(f"{step} ({note}) | " if note else f"{step} | ", item.text)
         elif item.type == "committed":
             if self._open.pop(step, set()):
                 self.end_line()

@@ -6,6 +6,7 @@ import asyncio
 import functools
 import inspect
 from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import AbstractContextManager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import Any, NoReturn, ParamSpec, TypeVar, overload
@@ -18,6 +19,7 @@ from .models import Returned, returned_model
 from .options import Part, Usage
 from .parts import Parts
 from .updates import OpenQuestion, Update, Updates
+from .transcript import Item, Sink, Transcript, hiding
 from .waits import Decision, Wait, first, question
 
 _F = TypeVar("_F", bound=Callable[..., Any])
@@ -76,6 +78,7 @@ class Task:
     resources: Resources = field(default_factory=Resources)
     """What the step declares that it needs. The SDK does not enforce it."""
     _write: Callable[[str], None] = field(default=lambda _: None, repr=False, compare=False)
+    _write_answer: Callable[[str, Item], None] | None = field(default=None, repr=False, compare=False)
     conversation: Conversation | None = field(default=None, repr=False, compare=False)
     """The conversation in which it takes a turn, if its start has named one."""
     _call_conversation: Link = field(default=unlinked, repr=False, compare=False)
@@ -130,8 +133,22 @@ class Task:
 
         It is not stored, and is no part of the result. This never waits, and works in any thread: beyond 255 KiB that
         could not be sent yet, the line `[output dropped]` replaces further text.
+
+        In a part of the kind `model`, the text is the answer of an agent with the part's name, and is saved with it.
         """
-        self._write(str(text))
+        transcript = self._parts.transcript
+        answer = transcript.output if transcript else None
+        (answer.write if answer else self._write)(str(text))
+
+    def private(self) -> AbstractContextManager[None]:
+        """`with task.private():` keeps the calls of models and tools inside it out of the session's stream."""
+        return hiding()
+
+    async def _transcribe(self, part: Part, work: Callable[[], Awaitable[Any]]) -> Any:
+        """Runs the function of a part, and saves its answers and its calls of tools with it."""
+        send = self._write_answer and functools.partial(self._write_answer, self.id)
+        transcript = self._parts.transcript = Transcript(part, Sink(self._write, send))
+        return await transcript.run(work)
 
     def set(self, name: str, value: object) -> None:
         """Publishes JSON of at most 64 KiB, which clients read with `published` without waking the handler. A session
@@ -171,6 +188,8 @@ class Task:
         """
         part = name if isinstance(name, Part) else Part(name)
         work = functools.partial(processes.call, part.name, function, *args, **kwargs)
+        if part.kind:
+            work = functools.partial(self._transcribe, part, work)
         returns = returned_model(function) if part.returns is None else part.returns
         return self._parts.run(part, work, (args, kwargs, function), returns)
 

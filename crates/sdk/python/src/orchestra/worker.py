@@ -424,6 +424,10 @@ class Worker:
                 self._outbox.put(output)
             self._report(sent)
 
+    def _write_answer(self, task: str, piece: dict[str, Any]) -> None:
+        if (output := self._outputs.get(task)) is not None:
+            output.write_answer(piece)
+
     async def _handle(self, assigned: wire.Task, output: Output, what: str) -> dict[str, Any]:
         """Runs the handler of a task with all its saved results, and returns the fields of its outcome."""
         loop, bill = asyncio.get_running_loop(), self._bills[assigned.id]
@@ -440,7 +444,9 @@ class Worker:
             return Parts(assigned.id, journal, self._save, what, timeout, self._concurrent_waits, bill.add)
 
         link = functools.partial(self._call_conversation, loop)
-        task = await new_task(assigned, saved, make_parts, _report=report, _call_conversation=link, _write=output.write)
+        links = {"_report": report, "_call_conversation": link, "_write": output.write}
+        write_answer = self._write_answer if assigned.feature_level >= 5 else None
+        task = await new_task(assigned, saved, make_parts, _write_answer=write_answer, **links)
         handler = functools.partial(call_handler, self._handlers[task.queue], task)
         if len(saved) < parking.RESULTS_MIN:
             return await task._parts.handle(handler)

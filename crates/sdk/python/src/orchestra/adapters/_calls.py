@@ -21,6 +21,8 @@ from pydantic_core import to_jsonable_python
 
 from ..options import Part, Usage
 from ..task import Task, current_task
+from ..transcript import Answer as Writing
+from ..transcript import ToolLabel, Transcript
 from ..values import small_json
 
 _T = TypeVar("_T")
@@ -63,6 +65,14 @@ class Request:
     is_taken: bool = False
     """Whether the framework has come to run it."""
     runs: int = 0
+    agent: str = ""
+    result: str | None = None
+    """Set if it has one, but no part to tell the stream."""
+    is_told: bool = False
+
+    @property
+    def label(self) -> ToolLabel:
+        return ToolLabel(self.call.name, self.key or self.call.id, self.agent)
 
     @property
     def name(self) -> str:
@@ -88,13 +98,7 @@ class Answer:
     usage: Usage
 
 
-@dataclass
-class _ModelCall:
-    task: Task
-    has_streamed: bool = False
-
-
-_model_call: ContextVar[_ModelCall | None] = ContextVar("orchestra_model_call", default=None)
+_model_call: ContextVar[Writing | None] = ContextVar("orchestra_model_call", default=None)
 # By the object that stands for a run of a handler. Those of the latest answer come first.
 _requests: WeakKeyDictionary[object, list[Request]] = WeakKeyDictionary()
 
@@ -135,7 +139,42 @@ def recording_task() -> Task | None:
 
 async def record(task: Task, part: Part, work: Work) -> Any:
     """Runs a part whose exceptions keep their type, because frameworks retry and fall back by that."""
-    return await task.run(replace(part, raises=(Exception,)), _Opaque(work).run)
+
+    async def adapted() -> Any:
+        transcript(task).adapt()
+        return await work()
+
+    # `Task.run` gives a transcript only to a part with a kind, but any part of an adapter may call models.
+    told = adapted if part.kind else lambda: task._transcribe(part, adapted)
+    return await task.run(replace(part, raises=(Exception,)), _Opaque(told).run)
+
+
+def transcript(task: Task) -> Transcript:
+    """That of the part which `record` is running."""
+    found = task._parts.transcript
+    assert found is not None, "every part of an adapter has one"
+    return found
+
+
+async def call_tool(task: Task, request: Request, work: Work, read: Callable[[Any], tuple[Any, bool] | None]) -> Any:
+    """For the part of a tool. `read` gives the result in what `work` returns, if any, and whether that is an error."""
+    said = transcript(task)
+    said.tool = request.label
+    output = await work()
+    if (result := read(output)) is not None:
+        said.add_result(request.label, shown(result[0]), result[1])
+    return output
+
+
+def _untold(task: Task, agent: str) -> list[tuple[ToolLabel, str, bool]]:
+    """The results of an agent's calls that were no parts. Every run takes them, so that only one saves them."""
+    results = []
+    for request in requests(task):
+        refusal = request.verdict.refusal if request.verdict else None
+        if request.agent == agent and not request.is_told and (text := refusal or request.result) is not None:
+            request.is_told = True
+            results.append((request.label, text, bool(refusal)))
+    return results
 
 
 async def call_model(
@@ -149,24 +188,31 @@ async def call_model(
 ) -> Any:
     """Returns the `response` of the answer. `messages` are roles and texts that no earlier part has shown."""
 
+    name = agent or "agent"
+    untold = _untold(task, name)
+
     async def answer() -> Any:
-        with setting(_model_call, call := _ModelCall(task)):
+        said = transcript(task)
+        for result in untold:
+            said.add_result(*result)
+        with setting(_model_call, writing := said.begin(name)):
             answered = await work()
         task.report_usage(priced(answered.usage))
-        if answered.text:
-            task.output("\n" if call.has_streamed else f"{answered.text}\n")
+        said.finish(writing, answered.text)
         key = secrets.token_hex(4)
         calls = [
             {"id": one.id, "name": one.name, "arguments": shown(one.arguments), "key": f"{key}{index:02}"}
             for index, one in enumerate(answered.tool_calls)
         ]
+        for call in calls:
+            said.add_call(ToolLabel(call["name"], call["key"], name), call["arguments"], writing)
         return {"text": answered.text, "tool_calls": calls, "response": answered.response}
 
     input = [{"role": role, "content": text} for role, text in messages]
-    part = Part(f"model:{agent}" if agent else "model", kind="model", input=input or None, by_name=by_name)
+    part = Part(f"model:{agent}" if agent else "model", kind="model", input=input, by_name=by_name)
     saved = await record(task, part, answer)
     requests(task)[:0] = [
-        Request(ToolCall(one["id"], one["name"], one["arguments"]), one.get("key", ""), schema_of)
+        Request(ToolCall(one["id"], one["name"], one["arguments"]), one.get("key", ""), schema_of, agent=name)
         for one in saved["tool_calls"]
     ]
     return saved["response"]
@@ -208,9 +254,8 @@ def has_result(task: Task, request: Request) -> bool:
 
 def stream_text(text: str) -> None:
     """Passes text of the model that is answering on to the session's stream."""
-    if text and (call := _model_call.get()) is not None:
-        call.has_streamed = True
-        call.task.output(text)
+    if (writing := _model_call.get()) is not None:
+        writing.write(text)
 
 
 def tool_part(

@@ -26,6 +26,7 @@ from langgraph.types import Command
 from ..durations import Duration
 from ..failure import TaskFailed
 from ..task import Task, current_task
+from ..transcript import hiding
 from . import _approvals, _calls, _changes, _langchain_turns, _objects
 from .langgraph import _models, _nodes, _runs
 
@@ -141,7 +142,8 @@ async def _call_model(
         return next((convert_to_openai_function(tool).get("parameters") for tool in tools), None)
 
     agent = config.get("metadata", {}).get("lc_agent_name")
-    saved = await _calls.call_model(task, agent, _new_messages(request), answer, schema_of, by_name=by_name)
+    with hiding(_models.is_in_hook(config.get("metadata"))):
+        saved = await _calls.call_model(task, agent, _new_messages(request), answer, schema_of, by_name=by_name)
     answered: ModelResponse[Any] = ModelResponse(*_objects.load(saved))
     _langchain_turns.note(task, request, answered.result)
     return answered
@@ -156,7 +158,7 @@ async def _call_tool(
     async def work() -> Any:
         # Release 0.4 has saved the calls of graphs in a tool without parts for their nodes.
         with _nodes.in_part(saves_nodes=bool(requested.key)):
-            return _objects.dump(await handler(request))
+            return _objects.dump(await _calls.call_tool(task, requested, lambda: handler(request), _models.tool_result))
 
     request = _langchain_turns.with_withdrawal(task, request)
     call = _calls.ToolCall(request.tool_call["id"] or "", request.tool_call["name"], request.tool_call["args"])
@@ -177,7 +179,8 @@ async def _call_tool(
     # The tools of Deep Agents write to the channels of the graph directly.
     _, writes = _nodes.channels_and_writes(get_config())
     roots = {**_nodes.roots(request.state, request.runtime.context), "writes": writes}
-    result: _ToolResult = _objects.load(await _changes.record(task, part, work, roots))
+    with hiding(_models.is_in_hook(get_config().get("metadata"))):
+        result: _ToolResult = _objects.load(await _changes.record(task, part, work, roots))
     if edit is not None:
         _tell(result, call.id, _approvals.notice(edit))
     return result

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import time
 import uuid
 from collections import Counter
@@ -13,7 +14,17 @@ from typing import Any, cast
 from weakref import WeakKeyDictionary
 
 from pydantic import JsonValue
-from pydantic_ai import Agent, AgentRunResult, ApprovalRequired, ModelAPIError, RunContext, durable_exec, messages
+from pydantic_ai import (
+    Agent,
+    AgentRunResult,
+    ApprovalRequired,
+    ModelAPIError,
+    RunContext,
+    _output,
+    durable_exec,
+    messages,
+)
+from pydantic_ai._run_context import current_enclosing_runs
 from pydantic_ai.agent import EventStreamHandler
 from pydantic_ai.capabilities import WrapRunHandler, WrapToolExecuteHandler
 from pydantic_ai.durable_exec._model_error_codec import decode_model_error, encode_model_error
@@ -33,6 +44,7 @@ from ..failure import TaskFailed
 from ..options import Part
 from ..pump import Suspended
 from ..task import Task, current_task
+from ..transcript import hiding
 from . import _approvals, _calls, _changes, _pydantic_turns, _pydantic_usage, _turns
 
 __all__ = ["OrchestraDurability"]
@@ -43,6 +55,8 @@ _runs: WeakKeyDictionary[object, Counter[str]] = WeakKeyDictionary()
 _edits: WeakKeyDictionary[object, dict[tuple[str | None, str], dict[str, Any]]] = WeakKeyDictionary()
 # What the tool that is being run was asked for. The backend sees its arguments only after hooks have changed them.
 _request: ContextVar[_calls.Request | None] = ContextVar("orchestra_request", default=None)
+# The id of the run whose output function the caller is in. An agent that it runs takes over the answer.
+_handing_off: ContextVar[str | None] = ContextVar("orchestra_handing_off", default=None)
 _is_in_run = ContextVar("orchestra_is_in_run", default=False)
 
 
@@ -116,8 +130,10 @@ class OrchestraDurability(durable_exec.BaseDurabilityCapability[AgentDepsT]):
     async def wrap_run(self, ctx: RunContext[AgentDepsT], *, handler: WrapRunHandler) -> AgentRunResult[Any]:
         if not self.in_durable_context:
             return await handler()
+        # An agent that a hook or a validator runs does not speak to the user. One in a tool has no enclosing run.
+        is_hidden = any(run.run_id != _handing_off.get() for run in ctx._enclosing_runs[-1:])
         # Keeps calls that are only replayed out of the agent's traces and metrics.
-        with durable_exec.replay_scope(), _pydantic_usage.saved_run():
+        with durable_exec.replay_scope(), _pydantic_usage.saved_run(), hiding(is_hidden):
             # A run inside another, such as that of a tool, takes no turn.
             conversation = None if _is_in_run.get() else _turns.conversation_of(_task())
             turn = conversation and _pydantic_turns.Turn(_task(), conversation, ctx)
@@ -249,7 +265,8 @@ class _Backend(durable_exec.JournalCallableOperationBackend[None]):
                 if request is None or request.call.id != call.id:
                     request = _calls.Request(call)
                 tally, part = _pydantic_usage.Tally(ctx.usage), _calls.tool_part(request, call)
-                return tally.restore(await _changes.record(task, part, lambda: tally.run(work), {"deps": ctx.deps}))
+                told = functools.partial(_calls.call_tool, task, request, lambda: tally.run(work), _tool_result)
+                return tally.restore(await _changes.record(task, part, told, {"deps": ctx.deps}))
             deps = next((one.deps for one in cache_key if isinstance(one, RunContext)), None)
             return await _changes.record(task, Part(name), work, {"deps": deps})
         except ModelAPIError as error:
@@ -317,6 +334,29 @@ def _answer(saved: Any) -> _calls.Answer:
         # Pydantic AI would add this itself, but only after the part, and in every run.
         plain["usage"]["cost"] = str(response.usage.cost)
     return _calls.Answer(saved, response.text or "", [_tool_call(part) for part in response.tool_calls], usage)
+
+
+def _tool_result(saved: Any) -> tuple[Any, bool] | None:
+    """What a tool has returned, without what it keeps from the model, and whether that is an error."""
+    match saved:
+        case {"kind": "approval_required" | "call_deferred"}:
+            return None
+        case {"result": {"kind": "tool-return", "return_value": value}} | {"result": value}:
+            return value, False
+        case {"message": problem} | {"errors": problem}:
+            return problem, True
+    return None
+
+
+def _output_function(execute: Callable[..., Any]) -> Callable[..., Any]:
+    async def call(*args: Any, **options: Any) -> Any:
+        with _calls.setting(_handing_off, next((run.run_id for run in current_enclosing_runs()[-1:]), None)):
+            return await execute(*args, **options)
+
+    return call
+
+
+_calls.wrap(_output, "execute_output_function", _output_function)
 
 
 def _tool_call(part: messages.ToolCallPart) -> _calls.ToolCall:
