@@ -18,8 +18,8 @@ from .failure import TaskFailed, build, encode
 from .models import Returned, returned_model
 from .options import Part, Usage
 from .parts import Parts
-from .updates import OpenQuestion, Update, Updates
 from .transcript import Item, Sink, Transcript, hiding
+from .updates import OpenQuestion, Update, Updates
 from .waits import Decision, Wait, first, question
 
 _F = TypeVar("_F", bound=Callable[..., Any])

@@ -11,7 +11,7 @@ import functools
 import inspect
 import json
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
-from contextlib import aclosing
+from contextlib import aclosing, contextmanager
 from contextvars import ContextVar
 from dataclasses import replace
 from itertools import takewhile
@@ -29,6 +29,7 @@ from ..durations import Duration
 from ..failure import TaskFailed
 from ..options import Part, Usage
 from ..task import Task, current_task
+from ..transcript import hiding
 from . import _approvals, _calls, _changes, _objects, _openai_turns
 from ._calls import wrap
 
@@ -41,6 +42,8 @@ _RESPONSE_FIELDS = ("response_id", "request_id", "raw_usage", "checkpoint_reason
 _agent: ContextVar[list[str] | None] = ContextVar("orchestra_agent", default=None)
 # Whether an agent is a tool of another here. The outermost run then asks for its approvals.
 _is_tool: ContextVar[bool] = ContextVar("orchestra_is_tool", default=False)
+# Whether the caller is in a run, but in none of its tools: in a guardrail or a hook.
+_is_in_hook: ContextVar[bool] = ContextVar("orchestra_is_in_hook", default=False)
 
 
 class OrchestraRunner(AgentRunner):
@@ -54,7 +57,9 @@ class OrchestraRunner(AgentRunner):
     those fields again before the next run.
     """
 
-    def __init__(self, *, approval_timeout: Duration | None = None, approval_by: str | None = None, save_context: bool = False) -> None:
+    def __init__(
+        self, *, approval_timeout: Duration | None = None, approval_by: str | None = None, save_context: bool = False
+    ) -> None:
         super().__init__()
         self.save_context = save_context
         self.approval_timeout, self.approval_by = approval_timeout, approval_by
@@ -64,16 +69,12 @@ class OrchestraRunner(AgentRunner):
             return await super().run(starting_agent, input, **options)
         options = self._prepare(starting_agent, options)
         turn = self._begin_turn(task, starting_agent, input, options)
-        token, outer = _agent.set([starting_agent.name]), _openai_turns.current.set(turn)
-        try:
+        with _running(starting_agent), _calls.setting(_openai_turns.current, turn):
             result = await super().run(starting_agent, input, **options)
             while result.interruptions and not task.in_part and not _is_tool.get():
                 # The state has the context.
                 options.pop("context", None)
                 result = await super().run(starting_agent, await _decide(task, result, self), **options)
-        finally:
-            _agent.reset(token)
-            _openai_turns.current.reset(outer)
         if turn is not None:
             turn.note(result, functools.partial(_with_notices, task))
             turn.save_context()
@@ -84,13 +85,15 @@ class OrchestraRunner(AgentRunner):
             return super().run_streamed(starting_agent, input, **options)
         options = self._prepare(starting_agent, options)
         turn = self._begin_turn(task, starting_agent, input, options)
-        with _calls.setting(_agent, [starting_agent.name]), _calls.setting(_openai_turns.current, turn):
+        with _running(starting_agent), _calls.setting(_openai_turns.current, turn):
             result = super().run_streamed(starting_agent, input, **options)
         if turn is not None:
             turn.note(result, functools.partial(_with_notices, task))
         return result
 
-    def _begin_turn(self, task: Task, agent: Agent[Any], input: Any, options: dict[str, Any]) -> _openai_turns.Turn | None:
+    def _begin_turn(
+        self, task: Task, agent: Agent[Any], input: Any, options: dict[str, Any]
+    ) -> _openai_turns.Turn | None:
         """A run inside another, such as that of a guardrail, takes none."""
         is_inner = _agent.get() is not None
         return None if is_inner else _openai_turns.Turn.begin(task, self, agent, input, options, self.save_context)
@@ -108,6 +111,13 @@ class OrchestraRunner(AgentRunner):
             for method in ("get_items", "add_items", "pop_item", "clear_session"):
                 wrap(session, method, functools.partial(_session_method, f"session.{method}"))
         return {**options, "run_config": config}
+
+
+@contextmanager
+def _running(agent: Agent[Any]) -> Iterator[None]:
+    """An agent that a guardrail or a hook runs does not speak to the user."""
+    with hiding(_is_in_hook.get()), _calls.setting(_is_in_hook, True), _calls.setting(_agent, [agent.name]):
+        yield
 
 
 async def decide(result: RunResult | RunResultStreaming) -> RunState[Any]:
@@ -197,15 +207,13 @@ def _tool_function(tool: agents.FunctionTool | agents.CustomTool, invoke: _Funct
         task = _calls.recording_task()
 
         async def result() -> Any:
-            token = _is_tool.set(getattr(tool, "_is_agent_tool", False))
-            try:
+            with _calls.setting(_is_tool, getattr(tool, "_is_agent_tool", False)), _calls.setting(_is_in_hook, False):
                 output = invoke(context, arguments)
                 return await output if inspect.isawaitable(output) else output
-            finally:
-                _is_tool.reset(token)
 
         async def work() -> Any:
-            output = await result()
+            assert task is not None, "only a task has parts"
+            output = await _calls.call_tool(task, request, result, lambda output: (output, False))
             try:
                 return _objects.dump(output)
             except (_objects.Unsavable, RecursionError):
@@ -227,7 +235,10 @@ def _tool_function(tool: agents.FunctionTool | agents.CustomTool, invoke: _Funct
             arguments = _apply(verdict.edit, context)
         # An agent's own calls are parts, and every run has to come to its approvals again.
         if getattr(tool, "_is_agent_tool", False):
-            return await result()
+            output = await result()
+            # It has none while the agent waits for an approval.
+            request.result = str(output) if output else None
+            return output
         part = _calls.tool_part(request, _calls.ToolCall(id, name, _parsed(arguments)))
         return _objects.load(await _changes.record(task, part, work, {"context": context.context}))
 
