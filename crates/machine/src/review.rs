@@ -58,6 +58,8 @@ impl Finding {
     pub const MISSING: &'static str = "missing";
     /// A call has got the result that was recorded for another request.
     pub const DIFFERS: &'static str = "differs";
+    /// A part has got the result that was recorded under its name, and nothing says what either was given.
+    pub const UNCHECKED: &'static str = "unchecked";
     /// Nobody has decided about this value, and it was taken as approved.
     pub const ASSUMED: &'static str = "assumed";
     /// Memory was read as it is now.
@@ -148,7 +150,9 @@ pub(crate) fn update(
             let (id, root) = row.ancestors(&*tables).pop().unwrap_or((id, row));
             let mut root = Arc::unwrap_or_clone(root);
             let findings = &mut root.review_mut().findings;
-            if findings.len() < limits::FINDINGS_MAX && !findings.contains(finding) {
+            // A handler may have many such parts, which must leave room for what is more important.
+            let most = limits::FINDINGS_MAX / if finding.kind == Finding::UNCHECKED { 2 } else { 1 };
+            if findings.len() < most && !findings.contains(finding) {
                 findings.push(finding.clone());
             }
             (id, root)

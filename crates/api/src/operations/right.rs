@@ -45,7 +45,7 @@ rights! {
     SessionsSignal = "sessions.signal", Tenant, "Send signals and updates, and read the replies to those.";
     SessionsCancel = "sessions.cancel", Tenant, "Cancel sessions.";
     SessionsRetry = "sessions.retry", Tenant, "Retry failed sessions.";
-    SessionsFork = "sessions.fork", Tenant, "Fork sessions, with the approvals that they have had, and start trials of them.";
+    SessionsFork = "sessions.fork", Tenant, "Fork sessions, with the approvals that they have had, and try changes.";
     SessionsScore = "sessions.score", Tenant, "Give sessions scores.";
     SessionsApprove = "sessions.approve", Tenant, "Approve and reject steps.";
     SessionsResume = "sessions.resume", Tenant, "Raise the budget of a session or a key, and reset a key.";

@@ -92,9 +92,9 @@ pub struct Trial {
 #[schemars(rename = "TrialFinding")]
 pub struct Finding {
     /// `missing`: it has no recorded result, and was not made. `differs`: it has got the result of a request that may
-    /// be another. `assumed`: nobody has decided about this value, which was taken as approved. `read`: memory was
-    /// read as it is now.
-    #[schemars(extend("enum" = ["missing", "differs", "assumed", "read"]))]
+    /// be another. `unchecked`: a part has got the result of its name, and its input is unknown. `assumed`: nobody has
+    /// decided about this value, which was taken as approved. `read`: memory was read as it is now.
+    #[schemars(extend("enum" = ["missing", "differs", "unchecked", "assumed", "read"]))]
     pub kind: Cow<'static, str>,
     /// The tool, step, part or wait.
     pub name: String,

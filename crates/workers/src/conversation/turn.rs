@@ -63,7 +63,8 @@ fn plain(value: Value) -> String {
     if let Value::String(text) = value { text } else { value.to_string() }
 }
 
-/// The first result of a turn in the conversation with this name and row. `fields` is an object with what it says about the turns that wait.
+/// The first result of a turn in the conversation with this name and row. `fields` is an object with what it says
+/// about the turns that wait.
 ///
 /// # Errors
 ///

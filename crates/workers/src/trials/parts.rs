@@ -16,8 +16,8 @@ const RESULT_BYTES_MAX: usize = 3 << 20;
 /// What becomes of a part.
 enum Verdict<'a> {
     Runs,
-    /// With whether the original's was given something else.
-    Recorded(&'a Source, bool),
+    /// With the kind of a finding, unless the original's is known to have been given the same.
+    Recorded(&'a Source, Option<&'static str>),
     Missing,
 }
 
@@ -37,7 +37,7 @@ pub(crate) async fn answer(group: &Group, id: TaskId, call: &RecordedCall) -> Op
     if let Some(finding) = finding {
         note(group, id.session, finding).await?;
     }
-    Some(api::Saved { recorded: recorded.map(Box::new), ..api::Saved::default() })
+    Some(api::Saved { runs: recorded.is_none(), recorded: recorded.map(Box::new), ..api::Saved::default() })
 }
 
 fn find(
@@ -61,8 +61,8 @@ fn find(
     let finding = |kind| Finding::new(kind, name, &call.input_json);
     let message = match verdict {
         Verdict::Runs => return Some((None, None)),
-        Verdict::Recorded(source, differs) => match source.result(view, RESULT_BYTES_MAX) {
-            Some(result) => return Some((Some(result), differs.then(|| finding(Finding::DIFFERS)))),
+        Verdict::Recorded(source, doubt) => match source.result(view, RESULT_BYTES_MAX) {
+            Some(result) => return Some((Some(result), doubt.map(finding))),
             None => format!(
                 "`{name}` was not run: a trial gets no recorded result above {RESULT_BYTES_MAX} bytes"
             ),
@@ -74,24 +74,21 @@ fn find(
     Some((Some(api::SavedResult { result, ..api::SavedResult::default() }), Some(finding(Finding::MISSING))))
 }
 
-/// A part that is no tool is found by its name.
+/// A part that is no tool is found by its name. That includes one which has only reported the usage of a model: it may
+/// have run a whole agent.
 fn of_part<'a>(
     view: &impl Read,
     (recording, task): (&'a Recording, (&Place, u32)),
     call: &RecordedCall,
 ) -> Verdict<'a> {
-    // A call of a model that has failed before it reported its usage was saved as a plain part.
-    if recording.is_model(task, &call.name) {
-        return Verdict::Runs;
-    }
     match recording.result(task, &call.name) {
+        Some(source) if call.input_json.is_empty() => {
+            Verdict::Recorded(source, (!call.is_optional).then_some(Finding::UNCHECKED))
+        }
         Some(source) => {
-            let given =
-                source.saved(view).filter(|saved| saved.part.is_some()).map(|saved| input_hash(&saved));
-            Verdict::Recorded(
-                source,
-                given.is_some_and(|given| given != json_hash(call.input_json.as_bytes())),
-            )
+            let given = source.saved(view).map(|saved| input_hash(&saved));
+            let differs = given != Some(json_hash(call.input_json.as_bytes()));
+            Verdict::Recorded(source, differs.then_some(Finding::DIFFERS))
         }
         None if call.is_optional => Verdict::Runs,
         None => Verdict::Missing,
@@ -113,10 +110,10 @@ fn of_tool<'a>(
     let arguments = json_hash(call.input_json.as_bytes());
     let equal = earlier.iter().filter(|saved| input_hash(saved) == arguments).count();
     if let Some(source) = recording.tool_calls(task, &call.tool, Some(arguments)).get(equal).copied() {
-        return Verdict::Recorded(source, false);
+        return Verdict::Recorded(source, call.input_json.is_empty().then_some(Finding::UNCHECKED));
     }
     let similar = recording.tool_calls(task, &call.tool, None).get(earlier.len()).copied();
     similar
         .filter(|_| trial.matches_by_name)
-        .map_or(Verdict::Missing, |source| Verdict::Recorded(source, true))
+        .map_or(Verdict::Missing, |source| Verdict::Recorded(source, Some(Finding::DIFFERS)))
 }

@@ -203,11 +203,6 @@ impl Recording {
         same.or_else(|| all.first().copied().filter(|first| first.stem != stem(name)))
     }
 
-    /// Whether a part of this name has called a model.
-    pub(super) fn is_model(&self, task: (&Place, u32), name: &str) -> bool {
-        self.sources.contains_key(&task_key((task.0, 0), "model", &stem(name)))
-    }
-
     /// The calls of a tool by a task, with these arguments or with any.
     pub(super) fn tool_calls(
         &self,
@@ -304,13 +299,11 @@ impl<R: Read> Reader<'_, R> {
         match &event.data {
             EventData::ResultSaved { saved, .. } => {
                 let source = source(&saved.name);
-                match saved.part.as_ref().map_or("", |part| part.kind.as_str()) {
-                    Part::TOOL => {
-                        self.recording.add(task_key(task, "tool", &input_hash(saved).to_string()), &source);
-                        self.recording.add(task_key(task, "tool", ""), &source);
-                    }
-                    Part::MODEL => self.recording.add(task_key((task.0, 0), "model", &source.stem), &source),
-                    _ => self.recording.add(task_key(task, "result", &saved.name), &source),
+                if saved.part.as_ref().is_some_and(|part| part.kind == Part::TOOL) {
+                    self.recording.add(task_key(task, "tool", &input_hash(saved).to_string()), &source);
+                    self.recording.add(task_key(task, "tool", ""), &source);
+                } else {
+                    self.recording.add(task_key(task, "result", &saved.name), &source);
                 }
             }
             EventData::TaskResumed { name, signal, .. } => {

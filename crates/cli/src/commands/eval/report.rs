@@ -185,6 +185,7 @@ fn meaning(kind: &str) -> &'static str {
     match kind {
         machine::Finding::MISSING => "not recorded, so not made",
         machine::Finding::DIFFERS => "got the result of another request",
+        machine::Finding::UNCHECKED => "got the result of its name, whatever it was given",
         machine::Finding::ASSUMED => "not decided, so taken as approved",
         machine::Finding::READ => "read memory as it is now",
         _ => "unknown",
