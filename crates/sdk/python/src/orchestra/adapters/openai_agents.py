@@ -427,7 +427,10 @@ async def _call_model(
 
 
 def _answer(model: Model, saved: Any, output: Sequence[Any], used: Any) -> _calls.Answer:
-    usage = Usage(model=str(getattr(model, "model", "")))
+    # A chat completion has its id only in the items that are made of it.
+    about: dict[str, Any] = getattr(next(iter(output), None), "provider_data", None) or {}
+    response_id = about.get("response_id") or saved.get("request_id") or ""
+    usage = Usage(model=str(getattr(model, "model", "")), response_id=str(response_id))
     if used is not None:
         usage = replace(
             usage,
