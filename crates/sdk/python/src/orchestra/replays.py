@@ -99,7 +99,7 @@ async def _replay_task(worker: Worker, task: wire.Task, status: str) -> list[Rep
         found = [(call, [record.saved.name for record in skipped.results(call.inner)]) for call in run.held]
     finally:
         await run.close()
-    if outcome.HasField("failure") and status in _SOUND_STATUSES:
+    if outcome.HasField("failure") and (status in _SOUND_STATUSES or outcome.failure.code == "code_changed"):
         text = f"the handler fails on session {task.session}, step {task.step}: {outcome.failure.message}"
         raise TaskFailed(text, code=outcome.failure.code, permanent=outcome.failure.permanent) from run.error
     return [

@@ -63,10 +63,16 @@ def repeated(call: Call, journal: Journal) -> tuple[Call, Record] | None:
 
 
 def changed(call: Call, record: Record) -> TaskFailed:
-    text = (
+    return changed_code(
         f"the part {call.name!r} would run before the handler has asked for the saved result {record.saved.name!r}, "
-        "so it may repeat a call. Undo the change to the code, such as a renamed agent, and retry the session. To "
-        "deploy such a change, give the old and the new workers a `version`"
+        "so it may repeat a call"
+    )
+
+
+def changed_code(finding: str) -> TaskFailed:
+    text = (
+        f"{finding}. Undo the change to the code, such as a renamed agent, and retry the session. To deploy such a "
+        "change, give the old and the new workers a `version`"
     )
     # A worker with the earlier code may get the next attempt.
     return TaskFailed(text, code="code_changed")

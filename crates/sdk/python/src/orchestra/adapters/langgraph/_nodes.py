@@ -15,17 +15,21 @@ from typing import Any
 
 from langchain_core.runnables import RunnableConfig
 from langgraph._internal import _constants as keys
+from langgraph.constants import START
 from langgraph.errors import GraphBubbleUp, GraphInterrupt
 from langgraph.pregel import _runner
 from langgraph.pregel._messages import ensure_message_ids
-from langgraph.types import Interrupt, PregelExecutableTask, _interrupt_id
+from langgraph.types import Interrupt, PregelExecutableTask, Send, _interrupt_id
 
 from ...failure import TaskFailed
-from ...skipped import NodePart
+from ...skipped import NodePart, changed_code
 from ...task import Task, current_task
 from .. import _calls, _changes, _objects
 from . import _models
 from ._saver import OrchestraSaver
+
+# How the name of the channel begins that starts a node of a `StateGraph`.
+_EDGE = "branch:to:"
 
 # A graph with this channel has `OrchestraMiddleware`, which saves its calls. Its nodes are no parts.
 MIDDLEWARE_CHANNEL = "_orchestra"
@@ -110,7 +114,11 @@ async def _record(task: Task, node: PregelExecutableTask, execute: _calls.Work) 
     options, current = node.config["configurable"], run.get() or Run()
     answers = options[keys.CONFIG_KEY_SCRATCHPAD].resume
 
+    executions = 0
+
     async def work() -> Any:
+        nonlocal executions
+        executions += 1
         with in_part():
             try:
                 await execute()
@@ -138,7 +146,19 @@ async def _record(task: Task, node: PregelExecutableTask, execute: _calls.Work) 
         node.writes.extend([(keys.RESUME, answers)] if answers else [])
         raise GraphInterrupt((Interrupt(value=value, id=id, response_schema=schema),))
     node.writes.extend((channel, value) for channel, value in _objects.load(saved["writes"]))
+    if not executions:
+        _check_edges(task, node)
     return next((value for channel, value in node.writes if channel == keys.RETURN), None)
+
+
+def _check_edges(task: Task, node: PregelExecutableTask) -> None:
+    """Saved writes name the nodes that follow. LangGraph ignores one that it lacks, and so would end too early."""
+    channels = channels_and_writes(node.config)[0]
+    for channel, value in node.writes:
+        edge = _EDGE + value.node if isinstance(value, Send) and START in channels else channel
+        if edge.startswith(_EDGE) and edge not in channels:
+            text = f"the saved result of the node {node.name!r} leads to {edge.removeprefix(_EDGE)!r}, which is gone"
+            task._parts.refuse(changed_code(text))
 
 
 def _dump(task: Task, node: PregelExecutableTask, value: object) -> Any:
