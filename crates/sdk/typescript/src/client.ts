@@ -32,6 +32,7 @@ import type {
 import { isLong, parseInSlices } from "./slices.js";
 import { type PrintOptions, printStream, type StreamItem, toItem } from "./stream.js";
 import type { Target } from "./task.js";
+import { scoreValue } from "./trials.js";
 
 /** How long a node holds a request for a reply. If it is lost meanwhile, most of the time for retries is left. */
 const UPDATE_POLL_MS = 5_000;
@@ -389,6 +390,18 @@ export class Client {
   async published(session: string, options: { signal?: AbortSignal } = {}): Promise<Record<string, Value>> {
     const path = `/v1/sessions/${encodeURIComponent(session)}/published`;
     return (await callHttp(this.#nodes, "GET", path, { signal: options.signal })).values;
+  }
+
+  /** Gives a session a score, even after its end. That replaces the one of this name, and `null` removes it. */
+  async score(
+    session: string,
+    name: string,
+    value: number | boolean | null,
+    options: { comment?: string; signal?: AbortSignal } = {},
+  ): Promise<void> {
+    const body = { name, value: value === null ? null : scoreValue(value), comment: options.comment };
+    const path = `/v1/sessions/${encodeURIComponent(session)}/scores`;
+    await callHttp(this.#nodes, "POST", path, { body, signal: options.signal });
   }
 
   /**

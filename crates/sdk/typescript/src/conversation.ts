@@ -8,6 +8,7 @@ import { isDeepStrictEqual } from "node:util";
 import { parse, type Value } from "./json.js";
 import { scopes } from "./order.js";
 import type { PartOptions, Task } from "./task.js";
+import { ALWAYS, UNRECORDED } from "./trials.js";
 
 export const OPENING = "conversation:begin";
 
@@ -119,7 +120,7 @@ export class Turn implements Conversation {
   withdraw(approval: WaitingApproval, reason = ""): Promise<boolean> {
     const number = this.waiting.findIndex(({ id }) => id === approval.id) + 1;
     const work = async () => (await this.#link({ withdraw: approval.id, reason })) === "true";
-    return this.#task.run(`withdraw:${number}`, work);
+    return this.#task.run(`withdraw:${number}`, work, UNRECORDED);
   }
 
   /**
@@ -178,7 +179,7 @@ export class Turn implements Conversation {
       const entries = Object.entries({ ...(answer ? parse(answer) : before), ...changes?.set });
       return Object.fromEntries(entries.filter(([key]) => !changes?.remove.includes(key)));
     };
-    const present: State = await this.#task.run(name, work, changes && ofKind("state"));
+    const present: State = await this.#task.run(name, work, changes ? ofKind("state") : ALWAYS);
     this.#saved = copy(present);
     // What another branch of the handler has changed meanwhile stays, and is saved later.
     const isUntouched = (key: string) => isDeepStrictEqual(before[key], this.#state[key]);

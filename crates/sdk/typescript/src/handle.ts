@@ -72,6 +72,10 @@ export class SessionHandle<Output = unknown> {
     return this.#client.published(this.id, ...rest);
   }
 
+  score(...rest: Rest<"score">): Promise<void> {
+    return this.#client.score(this.id, ...rest);
+  }
+
   approve(...rest: Rest<"approve">): Promise<void> {
     return this.#client.approve(this.id, ...rest);
   }

@@ -8,8 +8,10 @@ import { checkName, required } from "./names.js";
 import { type Order, scopes } from "./order.js";
 import type { Run } from "./parking.js";
 import type { Ending } from "./parts.js";
-import type { Handler, Task } from "./task.js";
+import { checkValueName } from "./published.js";
+import type { Handler, PartOptions, Task } from "./task.js";
 import { currentTranscript, type Sink, transcribed, withHidden } from "./transcript.js";
+import { scoreValue } from "./trials.js";
 import { Updates } from "./updates.js";
 
 const PROMPT_BYTES_MAX = 4 << 10;
@@ -57,6 +59,7 @@ export function callHandler(handler: Handler, run: Run, supplied: Supplied): Pro
     step,
     queue,
     attempt,
+    isTrial: Boolean(assigned.trial),
     input: supplied.input,
     canceled: supplied.canceled,
     progress: supplied.progress,
@@ -78,6 +81,11 @@ export function callHandler(handler: Handler, run: Run, supplied: Supplied): Pro
     sleep: (duration) => heard(parts.sleep(duration)),
     signal: (name: string, timeout?: Duration) => heard(parts.signal(name, timeout)),
     set: (name, value) => parts.publish(name, value),
+    score: (name, value) => {
+      checkValueName(name);
+      const [number, options] = [scoreValue(value), { kind: "score" as PartOptions["kind"], input: name }];
+      return heard(parts.run(`score:${name}`, () => number, options).then(() => {}));
+    },
     onUpdate: (name, answer) => updates.register(name, answer),
     update: (name: string, timeout?: Duration) => heard(updates.receive(name, timeout)),
     waitUntil: (condition, timeout) => heard(updates.until(condition, timeout)),

@@ -26,6 +26,7 @@ import { changed, repeated, skipped } from "./skipped.js";
 import { isLong, parseInSlices } from "./slices.js";
 import { Strands, strands, type Traits } from "./strands.js";
 import type { PartOptions, Usage } from "./task.js";
+import { type AskRecorded, inTrial } from "./trials.js";
 import { type Awaiting, type Wait, Waits } from "./waits.js";
 
 /** A handler that waits is given up once nothing else has happened for this long. */
@@ -59,6 +60,8 @@ export interface Host {
   mayBegin?(stored: string): boolean;
   /** For a run in which no part begins, and which is to find all that would. */
   readonly allowsRepeats?: boolean;
+  /** Set if the task belongs to a trial. */
+  readonly askRecorded?: AskRecorded;
 }
 
 /** A part or a wait, as it was asked for. */
@@ -251,8 +254,11 @@ export class Parts {
       options.retry && retrying(work, options, this.#host.canceled, () => !this.#ending && !this.#refusal);
     const [gate, begin] = signaled();
     const { promise, call } = this.#call(name, "run", { begin, isUnsaved: Boolean(options.unsaved?.length) }, options);
+    if (!call) return promise;
+    const [{ askRecorded }, real] = [this.#host, attempts ?? work];
+    const chosen = askRecorded ? inTrial(askRecorded, name, call.stored, real, options) : real;
     // This function goes on in the context of its caller, which the loop does not have.
-    if (call) void gate.then(() => this.#work(call, attempts ?? work, options));
+    void gate.then(() => this.#work(call, chosen, options));
     return promise;
   }
 

@@ -9,6 +9,13 @@ import { parse, stringifyWithin } from "./json.js";
 export const PUBLISHED = "#set#/";
 const VALUE_BYTES_MAX = 64 << 10;
 
+/** For a published value or a score. */
+export function checkValueName(name: string): void {
+  if (typeof name !== "string" || !/^[\w.:-]{1,64}$/.test(name)) {
+    throw new TypeError(`expected 1 to 64 letters, digits and \`_.:-\` as the name, got ${JSON.stringify(name)}`);
+  }
+}
+
 export class Publisher {
   readonly #journal: Journal;
   #indexed = 0;
@@ -21,9 +28,7 @@ export class Publisher {
   }
 
   set(name: string, value: unknown): void {
-    if (typeof name !== "string" || !/^[\w.:-]{1,64}$/.test(name)) {
-      throw new TypeError(`expected 1 to 64 letters, digits and \`_.:-\` as the name, got ${JSON.stringify(name)}`);
-    }
+    checkValueName(name);
     const output_json = stringifyWithin(value ?? null, VALUE_BYTES_MAX);
     if (output_json === undefined) throw new TypeError(`${name}: expected JSON of at most ${VALUE_BYTES_MAX} bytes`);
     for (const { result, index } of this.#journal.within(PUBLISHED).slice(this.#indexed)) {

@@ -9,6 +9,11 @@ import type { PartOptions, Usage } from "./task.js";
 const INPUT_BYTES_MAX = 64 << 10;
 const NAME_BYTES_MAX = 128;
 
+/** What is saved of the input of a part. */
+export function inputJson({ input }: PartOptions): string | undefined {
+  return input === undefined ? undefined : stringifyWithin(input, INPUT_BYTES_MAX);
+}
+
 export class Report {
   readonly #began = performance.now();
   readonly #kind?: string;
@@ -18,9 +23,9 @@ export class Report {
   items: PartItem[] = [];
 
   /** Made before the part runs, which may change its input. */
-  constructor({ kind, input }: PartOptions) {
-    this.#kind = kind;
-    this.#input = input === undefined ? undefined : stringifyWithin(input, INPUT_BYTES_MAX);
+  constructor(options: PartOptions) {
+    this.#kind = options.kind;
+    this.#input = inputJson(options);
   }
 
   /** The amounts of several reports add up, and the last names the model. Returns their sum, and this one. */

@@ -7,7 +7,7 @@ import { callHttp } from "./http.js";
 import type { Nodes } from "./nodes.js";
 import type { StartOptions } from "./sessions.js";
 
-export type TokenRight = "stream" | "read" | "signal" | "approve" | "cancel" | "send" | "history";
+export type TokenRight = "stream" | "read" | "signal" | "approve" | "cancel" | "send" | "history" | "score";
 
 export interface TokenOptions {
   /** By default `stream`, and for a conversation with a `queue` or a `workflow` also `send`. */

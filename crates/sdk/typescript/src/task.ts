@@ -84,6 +84,11 @@ export interface Task<Input = Value> {
   readonly queue: string;
   /** Attempt number, starting at 1. */
   readonly attempt: number;
+  /**
+   * Whether `orchestra eval` runs it over a past session. Only parts of the kind `model` run then: the others get their
+   * recorded results, or fail with `not_recorded`. Code outside of parts runs as always.
+   */
+  readonly isTrial: boolean;
   /** Input from the workflow. Integers beyond `Number.MAX_SAFE_INTEGER` are `bigint`s. */
   readonly input: Input;
   /** Pass this to the systems that you change. It is the same in all attempts, retries, forks and imports. */
@@ -134,6 +139,9 @@ export interface Task<Input = Value> {
    * replay does not bring back an older one.
    */
   set(name: string, value: unknown): void;
+
+  /** Gives the session a score, which replaces the one of that name. `true` is 1. It may have 16 names. */
+  score(name: string, value: number | boolean): Promise<void>;
 
   /** Calls a function, and keeps the calls of models and tools that it makes out of the session's stream. */
   private<T>(act: () => T): T;

@@ -3,6 +3,7 @@
 import { describe, TaskFailed } from "./failure.js";
 import type { Value } from "./json.js";
 import type { Task } from "./task.js";
+import { notRecorded } from "./trials.js";
 
 type Issue = { message: string; path?: readonly (PropertyKey | { key: PropertyKey })[] };
 type Verdict<T> = { value: T; issues?: undefined } | { issues: readonly Issue[] };
@@ -67,6 +68,7 @@ export class Tools {
         `the workers of queue ${task.queue} have tools: use \`mcp\` instead of \`task\``,
       );
     }
+    if (task.isTrial) throw notRecorded(name);
     const tool = this.#tools.get(name);
     if (!tool)
       throw refusal("tool_unknown", `there is no tool ${name}; expected ${[...this.#tools.keys()].join(", ")}`);

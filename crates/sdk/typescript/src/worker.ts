@@ -236,6 +236,7 @@ export class Worker {
           in_hand: [...this.#running.keys(), ...this.#unrecorded.keys()],
           large_values: true,
           batches: true,
+          trials: true,
           version: this.#version,
         },
       });
@@ -448,6 +449,7 @@ export class Worker {
       grace: this.#grace,
       concurrentWaits: this.#concurrentWaits,
       mayPark: saved.length >= RESULTS_MIN,
+      askRecorded: first.assigned.trial ? (recorded) => this.#inquire(run, { recorded }) : undefined,
     });
     const run: Run = { ...first, parts };
     return run;
@@ -458,18 +460,21 @@ export class Worker {
     return callHandler(this.#handlers.get(run.assigned.queue) as Handler, run, {
       input: isLong(text) ? await parseInSlices(text) : parse(text),
       canceled: run.controller.signal,
-      callConversation: async (conversation) => {
-        const save = { task: run.assigned.id, after: 0, results: [], conversation } as messages.Save;
-        const saved: Partial<messages.Saved> = await scopes.exit(() =>
-          this.#request(save.task, { save }, run.controller.signal),
-        );
-        return saved.conversation_json ?? "";
-      },
+      callConversation: async (conversation) => (await this.#inquire(run, { conversation })).conversation_json ?? "",
       // The timer of a report must not count as one of the handler.
       progress: (text) => scopes.exit(() => this.#progress(run.assigned.id, text)),
       output: (text) => this.#output(run.assigned.id, String(text)),
       writeAnswer: run.assigned.feature_level >= 5 ? (piece) => this.#output(run.assigned.id, piece) : undefined,
     });
+  }
+
+  /** Asks the node something from within a part. */
+  #inquire(
+    run: Run,
+    question: Pick<Draft<messages.Save>, "conversation" | "recorded">,
+  ): Promise<Partial<messages.Saved>> {
+    const save = { task: run.assigned.id, after: 0, results: [], ...question } as messages.Save;
+    return scopes.exit(() => this.#request(save.task, { save }, run.controller.signal));
   }
 
   #logTask({ session, step }: messages.Task, text: string): void {

@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { EventEmitter, on, once } from "node:events";
+import { readFileSync } from "node:fs";
 import { test } from "node:test";
 import { promisify } from "node:util";
 import { Server, ServerCredentials, status } from "@grpc/grpc-js";
@@ -10,6 +11,7 @@ import { Cache } from "../dist/cache.js";
 import { method } from "../dist/connection.js";
 import { parse, stringify } from "../dist/json.js";
 import { parseInSlices } from "../dist/slices.js";
+import { Toolbox } from "../dist/tools.js";
 import { limited } from "./support.js";
 
 const MIB = 1 << 20;
@@ -327,4 +329,49 @@ test("a file has the media type of its content or name, and only valid ones are 
   }
   assert.throws(() => new File("report.pdf"), /fromPath/);
   assert.throws(() => new File(Buffer.alloc(49 * MIB)), RangeError);
+});
+
+/** Answers the questions of a trial in their order. Returns those, and its outcome. */
+async function tryOut(t, handler, answers, input = null) {
+  const [node, asked] = [await (await workerOf(t, handler))(), []];
+  assert(node.hello.trials);
+  node.call.write({ task: { id: "1", queue: "q", input_json: JSON.stringify(input), trial: true } });
+  for (;;) {
+    const { save, outcome } = await node.receive();
+    if (outcome) return [asked, outcome];
+    if (save) node.call.write({ saved: { task: "1", ...(save.recorded && answers[asked.push(save.recorded) - 1]) } });
+  }
+}
+
+test("a trial runs only models and what the node allows", async (t) => {
+  const { parts } = JSON.parse(readFileSync(new URL("../../conformance.json", import.meta.url))).trial;
+  const [made, questions] = [[], parts.filter(({ asks }) => asks)];
+  const handler = async (task) => {
+    const outputs = [];
+    for (const { name, kind, input } of parts) {
+      outputs.push(await task.run(name, () => made.push(name) && "real", { kind, input }).catch(({ code }) => code));
+    }
+    await task.score("trial", task.isTrial);
+    assert.throws(() => task.score("cost", Number.NaN), TypeError);
+    return outputs;
+  };
+  const [asked, outcome] = await tryOut(
+    t,
+    handler,
+    questions.map(({ answer }) => answer),
+  );
+  assert.deepEqual(
+    JSON.parse(outcome.output_json),
+    parts.map(({ gets }) => gets),
+  );
+  assert.deepEqual(made, ["think", "search"]);
+  assert.partialDeepStrictEqual(
+    asked,
+    questions.map(({ asks }) => asks),
+  );
+});
+
+test("the tools of a worker refuse a trial", async (t) => {
+  const [, outcome] = await tryOut(t, (task) => new Toolbox().serve(task), [], { tool: "refund" });
+  assert.equal(outcome.failure.code, "not_recorded");
 });

@@ -32,6 +32,7 @@ from .sessions import Session as Session
 from .starter import rpc_error
 from .starts import Start, StartOptions, start_request
 from .stream import Printer, StreamItem
+from .trials import score_value
 from .values import from_json
 
 if TYPE_CHECKING:
@@ -392,13 +393,18 @@ class Client(Catalog):
         values: dict[str, Any] = (await self.request("GET", f"/v1/sessions/{quote(session, '')}/published"))["values"]
         return values
 
+    async def score(self, session: str, name: str, value: float | None, *, comment: str = "") -> None:
+        """Gives a session a score, even after its end. That replaces the one of this name, and `None` removes it."""
+        score = {"name": name, "value": None if value is None else score_value(value), "comment": comment}
+        await self.request("POST", f"/v1/sessions/{quote(session, '')}/scores", score)
+
     async def session_token(
         self, session: str, *, rights: Iterable[TokenRight] | None = None, ttl: Duration | str = "1h"
     ) -> str:
         """A token with which a page of any site may use this session through the HTTP API, and nothing else.
 
-        `rights` are `stream`, the default, `read`, `signal`, `approve` and `cancel`. You need them yourself. It ends
-        after `ttl`, which is at most a day, or when your own token does.
+        `rights` are `stream`, the default, `read`, `signal`, `approve`, `score` and `cancel`. You need them yourself.
+        It ends after `ttl`, which is at most a day, or when your own token does.
         """
         path = f"/v1/sessions/{quote(session, '')}/token"
         return str((await self.request("POST", path, token_request(rights, ttl)))["token"])

@@ -14,6 +14,7 @@ from functools import cached_property
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from .options import Part, ReservedPart
+from .trials import HarmlessPart
 from .waits import Wait
 
 if TYPE_CHECKING:
@@ -80,7 +81,7 @@ class Conversation:
         async def work() -> bool:
             return await self._call({"withdraw": approval.id, "reason": reason}) == "true"
 
-        return await self._task.run(Part(f"withdraw:{self.waiting.index(approval) + 1}", by_name=True), work)
+        return await self._task.run(HarmlessPart(f"withdraw:{self.waiting.index(approval) + 1}", by_name=True), work)
 
     @cached_property
     def _history(self) -> list[dict[str, Any]]:

@@ -54,6 +54,9 @@ class SessionHandle:
     async def published(self) -> dict[str, Any]:
         return await self.client.published(self.id)
 
+    async def score(self, name: str, value: float | None, *, comment: str = "") -> None:
+        await self.client.score(self.id, name, value, comment=comment)
+
     async def approve(self, step: str = "", *, value: object = None, reason: str = "", digest: str = "") -> None:
         await self.client.approve(self.id, step, value=value, reason=reason, digest=digest)
 

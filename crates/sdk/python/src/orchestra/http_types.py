@@ -115,6 +115,9 @@ class Session(TypedDict):
     parent: NotRequired[str]
     children: NotRequired[int]
     paused: NotRequired[Pause]
+    scores: NotRequired[dict[str, Score]]
+    trial: NotRequired[Trial]
+    trials: NotRequired[list[str]]
     input: Any
     input_url: NotRequired[str]
     output: Any
@@ -201,6 +204,22 @@ class Pause(TypedDict):
     spent: int
     since: str
     until: str | None
+
+
+class Score(TypedDict):
+    """A judgement of a session."""
+
+    value: float
+    comment: NotRequired[str]
+    by: str
+    at: str
+
+
+class Trial(TypedDict):
+    """What makes a session a trial."""
+
+    original: str
+    findings: list[TrialFinding]
 
 
 class DescriptionComing(TypedDict):
@@ -394,3 +413,11 @@ class StepCall(TypedDict):
     provider: str
     model: str
     charge: Charge
+
+
+class TrialFinding(TypedDict):
+    """A place where a trial has left what its original has recorded."""
+
+    kind: Literal['missing', 'differs', 'unchecked', 'assumed', 'read']
+    name: str
+    input: str

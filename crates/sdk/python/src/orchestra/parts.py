@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial
 from typing import Any, NoReturn
 
-from . import branches, holding, kept, skipped, strands, wire
+from . import branches, holding, kept, skipped, strands, trials, wire
 from .failure import TaskFailed, build, describe, encode, failure, restore
 from .journal import Call, Journal, Record, Scope
 from .options import Part, Usage, usage_fields, with_retries
@@ -52,6 +52,8 @@ class Parts:
         self._cleanup = _CLEANUP_BRANCH
         self._publisher = Publisher(self._pump)
         self.strands, self.fail, self.wake = self._pump.strands, self._pump.fail, self._pump.wake
+        self.trial: trials.Ask | None = None
+        """Set if the task belongs to a trial."""
 
     async def handle(self, handler: Work) -> Result:
         """Runs the handler, and returns the fields of the task's outcome."""
@@ -289,6 +291,11 @@ class Parts:
         # It counts as running until its output is encoded, or a wait could end the handler without it.
         self._pump.running[call] = asyncio.current_task()
         try:
+            if self.trial and not trials.is_exempt(part):
+                asked = trials.recorded_call(part, call.stored, input_json)
+                if not (answer := await self.trial(self._pump.task, {"recorded": asked})).runs:
+                    result, failed = trials.outcome(answer, part)
+                    return result, failed
             output = await _within(inner, partial(with_retries, part, part.retry, work) if part.retry else work)
         except (asyncio.CancelledError, GeneratorExit, Suspended):
             raise

@@ -54,7 +54,7 @@ class Pump:
     """Saves the results of one run of a handler, and lets its calls go on."""
 
     def __init__(self, task: str, journal: Journal, send: Send, what: str, timeout: float | None) -> None:
-        self._task = task
+        self.task = task
         self._send = send
         self._what = what
         # A result that is never asked for must not cost the attempt.
@@ -125,7 +125,7 @@ class Pump:
         stems = {call.stem for call in waits.values()} if others else ()
         if any(record.saved.name in self.journal.missed or record.stem in stems for record in others):
             return False
-        self._task, self._send, self.parked = task, send, self._loop.create_future()
+        self.task, self._send, self.parked = task, send, self._loop.create_future()
         self.active[self.root] = None
         self.wake()
         return True
@@ -444,7 +444,7 @@ class Pump:
             self.journal.has_format = True
             results = [FORMAT, *results]
         if results:
-            refused = await self._send(wire.Save(task=self._task, after=self.journal.count, results=results))
+            refused = await self._send(wire.Save(task=self.task, after=self.journal.count, results=results))
             if refused is not None:
                 raise TaskFailed(refused["message"], code=refused["code"], permanent=refused["permanent"])
             self.journal.count += len(results)

@@ -8,7 +8,7 @@ from typing import Any, Literal
 from .durations import Duration, to_millis
 from .starts import StartOptions, start_request
 
-TokenRight = Literal["stream", "read", "signal", "approve", "cancel", "send", "history"]
+TokenRight = Literal["stream", "read", "signal", "approve", "cancel", "send", "history", "score"]
 
 
 def token_request(rights: Iterable[TokenRight] | None, ttl: Duration | str) -> dict[str, Any]:

@@ -11,12 +11,12 @@ from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import Any, NoReturn, ParamSpec, TypeVar, overload
 
-from . import processes, published
+from . import processes, published, trials
 from .conversation import Conversation, Link, unlinked
 from .durations import Duration
 from .failure import TaskFailed, build, encode
 from .models import Returned, returned_model
-from .options import Part, Usage
+from .options import Part, ReservedPart, Usage
 from .parts import Parts
 from .transcript import Item, Sink, Transcript, hiding
 from .updates import OpenQuestion, Update, Updates
@@ -114,6 +114,12 @@ class Task:
         """Whether the caller is inside a part, where it cannot wait."""
         return self._parts.is_in_part
 
+    @property
+    def is_trial(self) -> bool:
+        """Whether `orchestra eval` runs it over a past session. Only parts of the kind `model` run then: the others get
+        their recorded results, or fail with `not_recorded`. Code outside of parts runs as always."""
+        return self._parts.trial is not None
+
     def input_as(self, kind: type[_T]) -> _T:
         """The input as a dataclass, a Pydantic model or any type made of those. Fails the task if it does not fit."""
         built: _T = build(kind, self.input, "the input", "malformed_input")
@@ -155,6 +161,19 @@ class Task:
         may have 64 names. This never waits, and works in any thread. The value is saved before the task goes on to its
         next result, wait or end, and a replay does not bring back an older one."""
         self._parts.publish(name, published.checked(name, value))
+
+    @_like_async
+    def score(self, name: str, value: float) -> Coroutine[Any, Any, None]:
+        """Gives the session a score, which replaces the one of that name. `True` is 1. It may have 16 names."""
+        published.checked(name, number := trials.score_value(value))
+
+        async def work() -> float:
+            return number
+
+        async def save(saving: Awaitable[object]) -> None:
+            await saving
+
+        return save(self._parts.run(ReservedPart(f"score:{name}", kind="score", input=name), work, (), None))
 
     @overload
     def run(

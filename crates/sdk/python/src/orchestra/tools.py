@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any, Literal
 from uuid import UUID
 
-from . import models, processes
+from . import models, processes, trials
 from .failure import TaskFailed, text_of
 from .task import Task
 
@@ -86,6 +86,8 @@ class Toolbox:
             return {
                 name: {"description": one.description, "arguments": one.schema} for name, one in self._tools.items()
             }
+        if task.is_trial:
+            raise trials.not_recorded(name)
         if name not in self._tools:
             text = f"the worker has no tool `{name}`; it has: {', '.join(self._tools)}"
             raise TaskFailed(text, code="tool_unknown", permanent=True)

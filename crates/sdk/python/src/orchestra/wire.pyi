@@ -374,6 +374,7 @@ class Hello(Message):
     large_values: bool
     batches: bool
     version: str
+    trials: bool
 
 
 class Piece(Message):
@@ -482,6 +483,7 @@ class Task(Message):
     journal: Journal
     resources: Resources
     feature_level: int
+    trial: bool
 
 
 class Resources(Message):
@@ -494,6 +496,15 @@ class Save(Message):
     after: int
     results: list[SavedResult]
     conversation: ConversationCall
+    recorded: RecordedCall
+
+
+class RecordedCall(Message):
+    name: str
+    tool: str
+    input_json: str
+    given_name: str
+    is_optional: bool
 
 
 class ConversationCall(Message):
@@ -546,6 +557,8 @@ class Saved(Message):
     refused: TaskFailure
     journal: Journal
     conversation_json: str
+    recorded: SavedResult
+    runs: bool
 
 
 class TaskWait(Message):

@@ -251,6 +251,7 @@ class Worker:
             "in_hand": in_hand,
             "large_values": True,
             "batches": True,
+            "trials": True,
             "version": self._version,
         }
         await stream.write(wire.FromWorker(hello=hello).SerializeToString())
@@ -380,11 +381,14 @@ class Worker:
             if self._unanswered.get(task, (None, None))[1] is answer:
                 del self._unanswered[task]
 
-    async def _call_conversation(self, loop: asyncio.AbstractEventLoop, task: str, call: dict[str, str]) -> str:
+    async def _inquire(self, loop: asyncio.AbstractEventLoop, task: str, fields: dict[str, Any]) -> wire.Saved:
         """Works in any thread. If the caller is canceled, the answer must still not pass for that of a later save."""
-        asking = self._ask(task, wire.FromWorker(save={"task": task, "conversation": call}))
+        asking = self._ask(task, wire.FromWorker(save={"task": task, **fields}))
         saved: wire.Saved = await asyncio.shield(asyncio.wrap_future(asyncio.run_coroutine_threadsafe(asking, loop)))
-        return saved.conversation_json
+        return saved
+
+    async def _call_conversation(self, loop: asyncio.AbstractEventLoop, task: str, call: dict[str, str]) -> str:
+        return (await self._inquire(loop, task, {"conversation": call})).conversation_json
 
     async def _save(self, save: wire.Save) -> dict[str, Any] | None:
         """Saves results of a task, and returns why that is impossible, if so."""
@@ -441,7 +445,9 @@ class Worker:
             return await self._parking.outcome(assigned, run)
 
         def make_parts(journal: Journal, timeout: float | None) -> Parts:
-            return Parts(assigned.id, journal, self._save, what, timeout, self._concurrent_waits, bill.add)
+            parts = Parts(assigned.id, journal, self._save, what, timeout, self._concurrent_waits, bill.add)
+            parts.trial = functools.partial(self._inquire, loop) if assigned.trial else None
+            return parts
 
         link = functools.partial(self._call_conversation, loop)
         links = {"_report": report, "_call_conversation": link, "_write": output.write}

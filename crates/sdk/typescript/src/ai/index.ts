@@ -6,6 +6,7 @@ import { TaskFailed } from "../failure.js";
 import { currentTask } from "../handler.js";
 import type { Value } from "../json.js";
 import { withHidden } from "../transcript.js";
+import { ALWAYS } from "../trials.js";
 import { continued } from "./conversation.js";
 import { durableModel } from "./model.js";
 import { Run } from "./run.js";
@@ -87,7 +88,8 @@ function recorded(given: Settings, run: Run, options: DurableOptions): Settings 
   const repair = settings.repairToolCall ?? settings.experimental_repairToolCall;
   const repairToolCall: Settings["repairToolCall"] =
     repair &&
-    ((broken) => run.part(`${broken.toolCall.toolName}:${broken.toolCall.toolCallId}:repair`, () => repair(broken)));
+    ((broken) =>
+      run.part(`${broken.toolCall.toolName}:${broken.toolCall.toolCallId}:repair`, () => repair(broken), ALWAYS));
   return {
     ...settings,
     ...(tools &&

@@ -5,6 +5,7 @@ import { resolveToolApproval } from "ai/internal";
 import type { Duration } from "../duration.js";
 import type { Value } from "../json.js";
 import { currentTranscript } from "../transcript.js";
+import { ALWAYS, type OwnOptions } from "../trials.js";
 import { withState } from "./conversation.js";
 import { givenInput, modelOutput, notice, validate } from "./edits.js";
 import type { Run } from "./run.js";
@@ -57,8 +58,11 @@ export function durableTools(
     // Nor can a new rule change the result of a call that has been made.
     const isSettled = wasAsked || (name !== undefined && run.group.has(name));
     let status: Awaited<ReturnType<typeof resolve>> = { type: wasAsked ? "user-approval" : "not-applicable" };
-    if (isSaved || (typeof rule === "function" && !isSettled)) status = await run.part(`${name ?? id}:policy`, resolve);
-    else if (!isSettled) status = await resolve();
+    if (isSaved || (typeof rule === "function" && !isSettled)) {
+      status = await run.part(`${name ?? id}:policy`, resolve, ALWAYS);
+    } else if (!isSettled) {
+      status = await resolve();
+    }
     if (status.type === "denied" || providerExecuted || !tool?.execute) return status;
     const reason = status.type === "user-approval" && status.reason ? ` ${status.reason.slice(0, 1_000)}` : "";
     const prompt = status.type === "user-approval" ? `Call the tool ${toolName}?${reason}` : undefined;
@@ -78,7 +82,7 @@ export function durableTools(
     const { input, name, shown } = request;
     if (!request.prompt) return input;
     // A node tells a worker of decisions, but not of the questions that are still open.
-    const prompt = name ? await run.part(`${name}:asked`, async () => request.prompt) : request.prompt;
+    const prompt = name ? await run.part(`${name}:asked`, async () => request.prompt, ALWAYS) : request.prompt;
     const options = { name: run.unique(`${name ?? id}:approval`), ...terms };
     const decided = await run.group.ask(prompt, await pack(shown), options);
     if (!decided) throw new ToolCallDenied("nobody has approved the call in time");
@@ -118,9 +122,8 @@ export function durableTools(
       };
       try {
         const name = request.name ?? run.unique(id);
-        return unpack(
-          await withState(run.task, work, (all) => run.uniquePart(name, all, { kind: "tool", input, canWait: true })),
-        );
+        const options: OwnOptions = { kind: "tool", tool: toolName, input, canWait: true };
+        return unpack(await withState(run.task, work, (all) => run.uniquePart(name, all, options)));
       } catch (error) {
         throw notices.has(given) ? new Error(`${notices.get(given)}${error}`, { cause: error }) : error;
       }

@@ -48,6 +48,12 @@ export type Session = {
   children?: number;
   /** Why it gets no new work, while it is paused. Its status is `waiting` then. */
   paused?: Pause;
+  /** Its scores, by name. Absent if there are none. */
+  scores?: Record<string, Score>;
+  /** Set if it is a trial, or the child of one. */
+  trial?: Trial;
+  /** The trials that were started of it, oldest first. Absent if there are none. */
+  trials?: string[];
   /** The input, completed with the defaults of the workflow. */
   input: Value;
   /**
@@ -119,6 +125,12 @@ export type SessionSummary = {
   children?: number;
   /** Why it gets no new work, while it is paused. Its status is `waiting` then. */
   paused?: Pause;
+  /** Its scores, by name. Absent if there are none. */
+  scores?: Record<string, Score>;
+  /** Set if it is a trial, or the child of one. */
+  trial?: Trial;
+  /** The trials that were started of it, oldest first. Absent if there are none. */
+  trials?: string[];
 };
 
 /** Why a session is not progressing. */
@@ -702,4 +714,33 @@ export type Charge = {
   estimated: boolean;
   /** Whether the call was cut off, so that the vendor may have billed more. */
   interrupted: boolean;
+};
+
+/** A judgement of a session. */
+export type Score = {
+  /** The score. */
+  value: number;
+  /** Why. Absent if nothing was said. */
+  comment?: string;
+  /** The subject of whoever has given it, `anonymous`, or `its handler`. */
+  by: string;
+  /** When. */
+  at: string;
+};
+
+/** What makes a session a trial. */
+export type Trial = {
+  /** The session whose results it gets. */
+  original: string;
+  /** Where it has left what the original has recorded: the first 32 places. Those of a child are with its root. */
+  findings: TrialFinding[];
+};
+
+/** A place where a trial has left what its original has recorded. */
+export type TrialFinding = {
+  kind: "missing" | "differs" | "unchecked" | "assumed" | "read";
+  /** The tool, step, part or wait. */
+  name: string;
+  /** The beginning of its arguments, or of the value of a question. */
+  input: string;
 };

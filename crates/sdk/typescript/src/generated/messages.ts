@@ -999,6 +999,11 @@ export interface Hello {
    * those that are connected, and to workers without a version only if there is none.
    */
   version: string;
+  /**
+   * The worker understands `Task.trial`. Otherwise such a task fails with `not_supported`, and never reaches
+   * it.
+   */
+  trials: boolean;
 }
 
 /**
@@ -1166,6 +1171,11 @@ export interface Task {
   resources?: Resources | null;
   /** The feature level of the task's cluster: at least 4. */
   feature_level: number;
+  /**
+   * The task belongs to a trial, which must change nothing outside. Calls of models run; before any other
+   * part, the worker sends a `RecordedCall`.
+   */
+  trial: boolean;
 }
 
 /** What a task needs of its worker. 0 means that it does not say. */
@@ -1183,6 +1193,25 @@ export interface Save {
   results: SavedResult[];
   /** Instead of results: asks something of the task's conversation. Since feature level 5. */
   conversation?: ConversationCall | null;
+  /** Instead of results: asks what becomes of a part of a trial. Since feature level 5. */
+  recorded?: RecordedCall | null;
+}
+
+/** A part of a trial that is about to begin. */
+export interface RecordedCall {
+  /** The name under which its result will be saved. */
+  name: string;
+  /**
+   * For a part of the kind `tool`, the name of the tool. Such a call is found by that and its input, whatever
+   * its id.
+   */
+  tool: string;
+  /** As in `Part`. */
+  input_json: string;
+  /** For a part that is no tool: its name as the handler has given it. */
+  given_name: string;
+  /** It needs no recorded result, because it only asks a framework what it has. */
+  is_optional: boolean;
 }
 
 /**
@@ -1230,7 +1259,8 @@ export interface SavedResult {
  * what they are about: - `reply`: the output answers the update with this id. An update is the signal
  * `#update/NAME`, whose payload is `{"id", "payload"}`. Only its first answer counts. - `refusal`: the same
  * with a JSON string, which the client gets as an error. - `published`: the output is published under this
- * name. - `withdrawal`: the task's question of this name is closed, and gets no result.
+ * name. - `withdrawal`: the task's question of this name is closed, and gets no result. - `score`: the
+ * output, a number, becomes the session's score of this name.
  */
 export interface Part {
   /** `model` for a call of a model, `tool` for a call of a tool, or empty. See also `ConversationCall`. */
@@ -1305,6 +1335,13 @@ export interface Saved {
   journal?: Journal | null;
   /** The answer to a `ConversationCall`; empty if the task belongs to no conversation. */
   conversation_json: string;
+  /**
+   * The answer to a `RecordedCall`. Its output or its failure takes the place of the part's function, and is
+   * saved as usual. The failure `not_recorded` says that the original has made no such call.
+   */
+  recorded?: SavedResult | null;
+  /** The other answer to a `RecordedCall`. Without this, the part's function must not run. */
+  runs: boolean;
 }
 
 /** What a task waits for: a span of time, a signal, or whichever comes first. */
@@ -1343,7 +1380,7 @@ export interface Awaited {
    * The result is `{"decision", "value", "reason", "by"}`. The decision is `approve`, `edit` or `reject`; the
    * value is the one that was shown, the edited one, or null. A worker takes it only for the question that
    * was asked: nodes from release 0.5 on add its `prompt`, and to an edit or a rejection its value as
-   * `shown`, if both fit into 64 MiB.
+   * `shown`, if both fit in 64 MiB.
    */
   question?: Question;
 }

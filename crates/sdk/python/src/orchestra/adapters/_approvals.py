@@ -18,7 +18,7 @@ import referencing
 
 from ..durations import Duration
 from ..failure import TaskFailed
-from ..options import Part
+from ..options import ReservedPart
 from ..task import Task
 from ..waits import question
 from . import _changes
@@ -113,7 +113,7 @@ async def _decide(task: Task, request: Request, call: ToolCall, terms: Terms) ->
 
         # A node tells a worker of decisions, but not of the questions that are still open.
         name = _name(request)
-        saved = await record(task, Part(f"asked:{name}", by_name=True), asked)
+        saved = await record(task, ReservedPart(f"asked:{name}", by_name=True), asked)
         prompt, allowed, by = saved["prompt"], saved["allowed"], by or saved.get("by")
     arguments = shown(call.arguments)
     while True:

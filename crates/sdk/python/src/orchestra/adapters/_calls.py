@@ -23,6 +23,7 @@ from ..options import Part, Usage
 from ..task import Task, current_task
 from ..transcript import Answer as Writing
 from ..transcript import ToolLabel, Transcript
+from ..trials import ToolPart
 from ..values import small_json
 
 _T = TypeVar("_T")
@@ -264,7 +265,8 @@ def tool_part(
     """The part for the next run of a request. `call` is that as the framework runs it."""
     name = request.name if request.key else _unkeyed_name(call)
     request.runs += 1
-    return Part(name, kind="tool", input=shown(call.arguments), unsaved=unsaved, by_name=by_name or bool(request.key))
+    by_name = by_name or bool(request.key)
+    return ToolPart(name, kind="tool", tool=call.name, input=shown(call.arguments), unsaved=unsaved, by_name=by_name)
 
 
 def shown(value: object) -> Any:

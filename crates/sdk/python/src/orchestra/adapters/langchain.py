@@ -181,15 +181,24 @@ async def _call_tool(
     roots = {**_nodes.roots(request.state, request.runtime.context), "writes": writes}
     with hiding(_models.is_in_hook(get_config().get("metadata"))):
         result: _ToolResult = _objects.load(await _changes.record(task, part, work, roots))
+    if task.is_trial:
+        # A recorded result answers the original's call.
+        for message in _tool_messages(result)[-1:]:
+            message.tool_call_id = call.id
     if edit is not None:
         _tell(result, call.id, _approvals.notice(edit))
     return result
 
 
-def _tell(result: _ToolResult, id: str, notice: str) -> None:
+def _tool_messages(result: _ToolResult) -> list[ToolMessage]:
     update = result.update if isinstance(result, Command) else {"messages": [result]}
-    for message in update.get("messages", ()) if isinstance(update, dict) else ():
-        if isinstance(message, ToolMessage) and message.tool_call_id == id:
+    messages = update.get("messages", ()) if isinstance(update, dict) else ()
+    return [message for message in messages if isinstance(message, ToolMessage)]
+
+
+def _tell(result: _ToolResult, id: str, notice: str) -> None:
+    for message in _tool_messages(result):
+        if message.tool_call_id == id:
             content = message.content
             message.content = (
                 notice + content if isinstance(content, str) else [{"type": "text", "text": notice}, *content]

@@ -306,6 +306,9 @@ def _session_method(name: str, method: _Function) -> _Function:
         if (task := _calls.recording_task()) is None:
             return await method(*args, **options)
         if name == "session.add_items":
+            if task.is_trial:
+                # It may add more often than its original, whose session must stay as it is.
+                return None
             args = tuple(_with_notices(task, items) for items in args)
         return await _calls.record(task, Part(name), lambda: method(*args, **options))
 

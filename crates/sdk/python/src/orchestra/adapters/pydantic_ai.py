@@ -41,10 +41,11 @@ from pydantic_ai.toolsets import AbstractToolset, CombinedToolset
 
 from ..durations import Duration
 from ..failure import TaskFailed
-from ..options import Part
+from ..options import Part, ReservedPart
 from ..pump import Suspended
 from ..task import Task, current_task
 from ..transcript import hiding
+from ..trials import HarmlessPart
 from . import _approvals, _calls, _changes, _pydantic_turns, _pydantic_usage, _turns
 
 __all__ = ["OrchestraDurability"]
@@ -125,7 +126,7 @@ class OrchestraDurability(durable_exec.BaseDurabilityCapability[AgentDepsT]):
     async def get_run_start_time(self, run_id: str) -> datetime | None:
         if (task := current_task()) is None:
             return None
-        return datetime.fromtimestamp(await task.run(f"{self.name}__start", time.time), timezone.utc)
+        return datetime.fromtimestamp(await task.run(HarmlessPart(f"{self.name}__start"), time.time), timezone.utc)
 
     async def wrap_run(self, ctx: RunContext[AgentDepsT], *, handler: WrapRunHandler) -> AgentRunResult[Any]:
         if not self.in_durable_context:
@@ -222,6 +223,17 @@ class OrchestraDurability(durable_exec.BaseDurabilityCapability[AgentDepsT]):
         return handle
 
 
+# They run in a trial too, because their results are what a change to the agent is about.
+_PREPARATIONS = (
+    durable_exec.ModelCancelSuspendedResponseId,
+    durable_exec.ModelCompactMessagesId,
+    durable_exec.ModelCountTokensId,
+    durable_exec.ToolsetGetInstructionsId,
+    durable_exec.ToolsetGetToolsId,
+    durable_exec.ToolsetValidateToolArgumentsId,
+)
+
+
 class _Backend(durable_exec.JournalCallableOperationBackend[None]):
     def __init__(self, agent: str, default_model_id: str | None) -> None:
         config = durable_exec.RoleBasedOperationConfig(model=None, event=None, capability=None, tool=None)
@@ -268,7 +280,8 @@ class _Backend(durable_exec.JournalCallableOperationBackend[None]):
                 told = functools.partial(_calls.call_tool, task, request, lambda: tally.run(work), _tool_result)
                 return tally.restore(await _changes.record(task, part, told, {"deps": ctx.deps}))
             deps = next((one.deps for one in cache_key if isinstance(one, RunContext)), None)
-            return await _changes.record(task, Part(name), work, {"deps": deps})
+            part = ReservedPart(name) if isinstance(operation_id, _PREPARATIONS) else Part(name)
+            return await _changes.record(task, part, work, {"deps": deps})
         except ModelAPIError as error:
             if not has_run and (exact := decode_model_error(vars(error).get("encoded") or {})):
                 raise exact from None

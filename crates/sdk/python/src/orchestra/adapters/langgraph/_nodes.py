@@ -25,7 +25,7 @@ from ...failure import TaskFailed
 from ...skipped import NodePart, changed_code
 from ...task import Task, current_task
 from .. import _calls, _changes, _objects
-from . import _models
+from . import _models, _trials
 from ._saver import OrchestraSaver
 
 # How the name of the channel begins that starts a node of a `StateGraph`.
@@ -146,6 +146,8 @@ async def _record(task: Task, node: PregelExecutableTask, execute: _calls.Work) 
         node.writes.extend([(keys.RESUME, answers)] if answers else [])
         raise GraphInterrupt((Interrupt(value=value, id=id, response_schema=schema),))
     node.writes.extend((channel, value) for channel, value in _objects.load(saved["writes"]))
+    if task.is_trial:
+        _trials.readdress(node.input, node.writes)
     if not executions:
         _check_edges(task, node)
     return next((value for channel, value in node.writes if channel == keys.RETURN), None)

@@ -20,12 +20,13 @@ from langgraph.pregel import Pregel
 from langgraph.types import Command, Interrupt
 
 from ...durations import Duration
-from ...options import Part
 from ...task import Task, current_task
+from ...trials import HarmlessPart
 from .. import _approvals, _calls
-from . import _models, _nodes
+from . import _models, _nodes, _trials
 
 _Graph = Pregel[Any, Any, Any, Any]
+_Saver = BaseCheckpointSaver[Any]
 _INVOKE = "langgraph:invoke"
 
 # Whether `invoke` saves nodes, by the object that stands for a run of a handler.
@@ -64,15 +65,15 @@ class Runner:
     async def run(self, input: Any, config: RunnableConfig | None) -> Any:
         task, graph = self._task, self._graph
         if self._is_graph:
-            self._key = await task.run("graph", _new_key)
+            self._key = await task.run(HarmlessPart("graph"), _new_key)
         elif _nodes.MIDDLEWARE_CHANNEL not in graph.channels and _may_save_nodes(task):
-            self._key = await task.run(_INVOKE, _new_key)
+            self._key = await task.run(HarmlessPart(_INVOKE), _new_key)
         if not isinstance(saver := graph.checkpointer, BaseCheckpointSaver):
             graph = graph.copy({"checkpointer": InMemorySaver()})
             config = start = merge_configs({"configurable": {"thread_id": uuid.uuid4().hex}}, config)
         else:
             config = merge_configs({"configurable": {"thread_id": f"{task.session}/{task.step}"}}, config)
-            start = await _rewind(task, saver, config)
+            saver, start = await _rewind(task, saver, config)
             config["configurable"].pop("checkpoint_id", None)
             graph = graph.copy({"checkpointer": _on_own_fork(saver)})
         while True:
@@ -130,20 +131,23 @@ async def _new_key() -> str:
     return secrets.token_hex(4)
 
 
-async def _rewind(task: Task, saver: BaseCheckpointSaver[Any], config: RunnableConfig) -> RunnableConfig:
-    """The configuration that starts where the thread stood in the first run of the handler."""
+async def _rewind(task: Task, saver: _Saver, config: RunnableConfig) -> tuple[_Saver, RunnableConfig]:
+    """The saver to use, and the configuration that starts where the thread stood in the first run of the handler."""
 
     async def find(id: str | None = None) -> str | None:
         found = await saver.aget_tuple(merge_configs(config, {"configurable": {"checkpoint_id": id} if id else {}}))
         return None if found is None else found.checkpoint["id"]
 
-    first = await _calls.record(task, Part("checkpoint"), find)
+    first = await _calls.record(task, HarmlessPart("checkpoint"), find)
+    if task.is_trial:
+        saver = await _trials.copy_thread(saver, config, first)
     # A checkpointer in memory may have lost it. It then has what this run has done again so far.
     if first is not None and (checkpoint := await find(first) or await find()):
-        return merge_configs(config, {"configurable": {"checkpoint_id": checkpoint}})
+        return saver, merge_configs(config, {"configurable": {"checkpoint_id": checkpoint}})
     # LangGraph cannot go back to before the first checkpoint, so a new thread gets an empty one.
     root = merge_configs(config, {"configurable": {"checkpoint_ns": ""}})
-    return merge_configs(config, await saver.aput(root, empty_checkpoint(), {"source": "input", "step": -2}, {}))
+    empty = await saver.aput(root, empty_checkpoint(), {"source": "input", "step": -2}, {})
+    return saver, merge_configs(config, empty)
 
 
 def _on_own_fork(saver: BaseCheckpointSaver[Any]) -> BaseCheckpointSaver[Any]:

@@ -32,6 +32,7 @@ from langgraph.store.memory import _compare_values, _does_match
 from ...blocking import BlockingClient
 from ...errors import NotFound
 from ...failure import cut
+from ...task import current_task
 from ...types import NewRecord, Record
 from ...values import to_json
 from ._records import Records, check_arguments, each
@@ -66,7 +67,8 @@ class OrchestraStore(BaseStore):
             return await self._search(op)
         if isinstance(op, ListNamespacesOp):
             return await self._namespaces(op)
-        await self._put(op)
+        if (task := current_task()) is None or not task.is_trial:
+            await self._put(op)
         return None
 
     async def _get(self, key: str) -> Item | None:
