@@ -293,3 +293,19 @@ async fn only_the_tenants_own_starts_belong_to_a_conversation() {
     let (_, page) = node.get("/v1/conversations?cursor=ann").await;
     assert_eq!((&page["conversations"][0]["name"], &page["next_cursor"]), (&json!("bob"), &Value::Null));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_trial_of_a_turn_has_the_history_of_its_time_and_adds_nothing() {
+    let temp = tempfile::tempdir().unwrap();
+    let (_cluster, api) = with_repeating_model(temp.path(), 1).await;
+    let workflow = chat(json!({}));
+    say(&api, &workflow, "ann", "a").await;
+    let original = say(&api, &workflow, "ann", "b").await;
+    say(&api, &workflow, "ann", "c").await;
+    let mut changed = workflow.clone();
+    changed["steps"][0]["agent"]["prompt"] = "{{ input.text }}!".into();
+    let path = format!("/v1/sessions/{}/trials", original["id"].as_str().unwrap());
+    let started = api.post(&path, &json!({"workflow_source": changed.to_string()})).await.unwrap();
+    assert_eq!(until_ended(&api, started["id"].as_str().unwrap()).await["output"], "a b!");
+    assert_eq!(say(&api, &workflow, "ann", "d").await["output"], "a b c d");
+}

@@ -120,6 +120,7 @@ mod tokens;
 mod tools;
 mod traces;
 mod trends;
+mod trials;
 mod updates;
 mod upgrade;
 mod upkeep;

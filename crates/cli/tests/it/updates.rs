@@ -15,33 +15,33 @@ use crate::{
     roles::{channel, node_with, token, with_token},
 };
 
-struct Worker {
+pub(crate) struct Worker {
     messages: mpsc::UnboundedSender<FromWorker>,
     orders: tonic::Streaming<ToWorker>,
 }
 
 impl Worker {
-    async fn connect(node: &Fixture) -> Self {
+    async fn connect(node: &Fixture, trials: bool) -> Self {
         let (messages, outgoing) = mpsc::unbounded_channel();
         let (name, instance, queues) = ("w".into(), "instance".into(), vec!["desk".into()]);
-        let hello = Hello { name, instance, queues, capacity: 8, ..Hello::default() };
+        let hello = Hello { name, instance, queues, capacity: 8, trials, ..Hello::default() };
         messages.send(FromWorker { message: Some(from_worker::Message::Hello(hello)) }).unwrap();
         let request = with_token(UnboundedReceiverStream::new(outgoing), &token("a", "root"));
         let orders = WorkerServiceClient::new(channel(node).await).work(request).await.unwrap().into_inner();
         Self { messages, orders }
     }
 
-    fn send(&self, message: from_worker::Message) {
+    pub(crate) fn send(&self, message: from_worker::Message) {
         self.messages.send(FromWorker { message: Some(message) }).unwrap();
     }
 
-    async fn next(&mut self) -> to_worker::Message {
+    pub(crate) async fn next(&mut self) -> to_worker::Message {
         self.send(from_worker::Message::Heartbeat(sdk::api::Heartbeat {}));
         let order = tokio::time::timeout(TIMEOUT, self.orders.message()).await.unwrap();
         order.unwrap().unwrap().message.unwrap()
     }
 
-    async fn task(&mut self) -> Task {
+    pub(crate) async fn task(&mut self) -> Task {
         loop {
             if let to_worker::Message::Task(task) = self.next().await {
                 return task;
@@ -50,7 +50,7 @@ impl Worker {
     }
 
     /// Saves the first results of an assignment, each given by its kind, its subject and its output.
-    async fn save(&mut self, task: &Task, parts: &[(&str, &Value, Value)]) {
+    pub(crate) async fn save(&mut self, task: &Task, parts: &[(&str, &Value, Value)]) {
         let result = |(kind, subject, output): &(&str, &Value, Value)| SavedResult {
             name: format!("{kind} {subject}"),
             result: Some(saved_result::Result::OutputJson(output.to_string())),
@@ -71,11 +71,11 @@ impl Worker {
         }
     }
 
-    fn end(&self, task: &Task, result: outcome::Result) {
+    pub(crate) fn end(&self, task: &Task, result: outcome::Result) {
         self.send(from_worker::Message::Outcome(Outcome { task: task.id.clone(), result: Some(result) }));
     }
 
-    fn wait(&self, task: &Task, events: Vec<(&str, awaited::Event)>) {
+    pub(crate) fn wait(&self, task: &Task, events: Vec<(&str, awaited::Event)>) {
         let wait = |(name, event): (&str, _)| Awaited { name: name.into(), for_ms: 0, event: Some(event) };
         self.end(task, outcome::Result::Waits(TaskWaits { waits: events.into_iter().map(wait).collect() }));
     }
@@ -85,26 +85,31 @@ fn say() -> awaited::Event {
     awaited::Event::Signal("#update/say".into())
 }
 
-fn question(role: &str) -> awaited::Event {
+pub(crate) fn question(role: &str) -> awaited::Event {
     awaited::Event::Question(Question { prompt: "Pay?".into(), value_json: "9".into(), role: role.into() })
 }
 
 /// The update that a task was last woken by.
-fn received(task: &Task) -> Value {
+pub(crate) fn received(task: &Task) -> Value {
     let result = task.saved.last().and_then(|saved| saved.result.as_ref());
     let Some(saved_result::Result::OutputJson(json)) = result else { panic!("{task:?}") };
     serde_json::from_str(json).unwrap()
 }
 
-fn desk() -> Value {
+pub(crate) fn desk() -> Value {
     json!({"name": "desk", "expose": "mcp", "steps": [{"id": "t", "task": {"queue": "desk"}}]})
 }
 
 async fn start() -> (Fixture, Worker) {
+    start_with(false).await
+}
+
+/// A node, and a worker that takes the tasks of `trials` or does not.
+pub(crate) async fn start_with(trials: bool) -> (Fixture, Worker) {
     let mut node =
         node_with(&[("a", "root", &["cluster-admin"]), ("a", "bob", &["approver", "finance"])]).await;
     node.set_token(Some(&token("a", "root")));
-    let worker = Worker::connect(&node).await;
+    let worker = Worker::connect(&node, trials).await;
     (node, worker)
 }
 
@@ -115,7 +120,7 @@ async fn update(node: &Fixture, id: &str, key: &str, text: &str, wait_ms: u32) -
     (status.as_u16(), body)
 }
 
-async fn until_asked(node: &Fixture, count: usize) -> Vec<Value> {
+pub(crate) async fn until_asked(node: &Fixture, count: usize) -> Vec<Value> {
     let asked = wait_until("the inbox", TIMEOUT, async || {
         let (_, inbox) = node.get("/v1/inbox").await;
         inbox["approvals"].as_array().filter(|approvals| approvals.len() == count).cloned()

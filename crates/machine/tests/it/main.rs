@@ -28,5 +28,6 @@ mod tenants;
 mod tokens;
 mod tree_changes;
 mod trees;
+mod trials;
 mod updates;
 mod versions;

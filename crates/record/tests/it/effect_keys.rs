@@ -87,3 +87,33 @@ fn versions_and_pins_are_read_as_they_were_written() {
         assert_eq!(record::decode_row(&key, &record::encode_row(&row)).unwrap(), row);
     }
 }
+
+#[test]
+fn trials_and_scores_are_read_as_they_were_written() {
+    let session = values::session();
+    let score = machine::Score { name: "a".into(), value: "1".into(), comment: "b".into(), by: "c".into() };
+    let finding = machine::Finding::new(machine::Finding::MISSING, "d", "e");
+    for update in
+        [machine::ReviewUpdate::Score(score.clone()), machine::ReviewUpdate::Finding(finding.clone())]
+    {
+        let command = Command::Review { session, update: Box::new(update) };
+        assert_eq!(record::decode_command(&record::encode_command(&command)).unwrap(), command);
+    }
+    let (_, key, mut row) =
+        rows::rows().into_iter().find(|(_, key, _)| matches!(key, Key::Session(_))).unwrap();
+    if let Row::Session(row) = &mut row {
+        let row = Arc::make_mut(row);
+        let scores = vec![(score, Timestamp::from_millis(713))];
+        row.review =
+            Some(Arc::new(machine::Review { scores, trials: vec![session], findings: vec![finding] }));
+        row.admission.trial = Some(Arc::new(machine::Trial {
+            original: session,
+            conversation: "f".into(),
+            queues: vec!["g".into()],
+            version: "h".into(),
+            live: vec!["i".into()],
+            matches_by_name: true,
+        }));
+    }
+    assert_eq!(record::decode_row(&key, &record::encode_row(&row)).unwrap(), row);
+}

@@ -11,7 +11,7 @@ import { Cache } from "../dist/cache.js";
 import { method } from "../dist/connection.js";
 import { parse, stringify } from "../dist/json.js";
 import { parseInSlices } from "../dist/slices.js";
-import { Toolbox } from "../dist/tools.js";
+import { Tools } from "../dist/tools.js";
 import { limited } from "./support.js";
 
 const MIB = 1 << 20;
@@ -372,6 +372,6 @@ test("a trial runs only models and what the node allows", async (t) => {
 });
 
 test("the tools of a worker refuse a trial", async (t) => {
-  const [, outcome] = await tryOut(t, (task) => new Toolbox().serve(task), [], { tool: "refund" });
+  const [, outcome] = await tryOut(t, (task) => new Tools().serve(task), [], { tool: "refund" });
   assert.equal(outcome.failure.code, "not_recorded");
 });

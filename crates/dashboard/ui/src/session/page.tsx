@@ -12,6 +12,7 @@ import { refresh, useLoad } from '../load';
 import { link, type PageProps, sessionLink } from '../location';
 import { Events, fork, PathTaken, Profile } from './analysis';
 import { Conversation } from './conversation';
+import { AskScore, Review } from './review';
 import { hasEnded, type SessionEvent, type SessionStore, type Step, useSession } from './store';
 import { Failed } from './turns';
 import { Waterfall } from './waterfall';
@@ -198,6 +199,7 @@ export function SessionPage({ name: id, query }: PageProps): JSX.Element {
     <>
       <Head title={title} above={['Sessions', link('/sessions')]}>
         {session && <Actions store={store} session={session} />}
+        {session && <AskScore url={store.url} />}
       </Head>
       <Await loaded={{ data: session, error: store.error }}>
         {(session) => {
@@ -209,6 +211,7 @@ export function SessionPage({ name: id, query }: PageProps): JSX.Element {
                 <Failure key={session.ended_at} store={store} session={session} error={error} />
               )}
               <Summary store={store} session={session} />
+              <Review session={session} />
               <Notice tone="wait">{queued && `Waits for ${queued}.`}</Notice>
               <Notice tone="wait">{paused?.reason === 'parent' && 'It goes on when its parent does.'}</Notice>
               <Notice>{session.writes_stopped && `Writes are stopped: ${session.writes_stopped}`}</Notice>
