@@ -110,8 +110,8 @@ async fn move_version(client: &Client, from: &str, request: &MoveRequest) -> any
 
 async fn move_each(client: &Client, sessions: &[String], request: &MoveRequest) -> anyhow::Result<usize> {
     for some in sessions.chunks(MOVES_MAX) {
-        try_join_all(some.iter().map(|id| client.call(&versions::MOVE).path(id).body(request).send()))
-            .await?;
+        let calls = some.iter().map(|id| client.call(&versions::MOVE).path(id).body(request));
+        try_join_all(calls.map(|call| async move { call.send().await })).await?;
     }
     Ok(sessions.len())
 }

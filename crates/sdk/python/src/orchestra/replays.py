@@ -86,8 +86,9 @@ def _join(session: str, pages: list[dict[str, Any]]) -> tuple[str, wire.Task]:
 
 
 def _result(result: dict[str, Any]) -> dict[str, Any]:
-    outcome = {name: result[name] for name in ("output_json", "failure") if name in result} or {"elapsed": True}
-    return {"name": result["name"], "failure_json": result["failure_json"], "part": {"kind": result["kind"]}, **outcome}
+    fields = {name: value for name, value in result.items() if name != "kind"}
+    elapsed = {} if "output_json" in result or "failure" in result else {"elapsed": True}
+    return {**fields, **elapsed, "part": {"kind": result["kind"]}}
 
 
 async def _replay_task(worker: Worker, task: wire.Task, status: str) -> list[Repeat]:
