@@ -92,6 +92,16 @@ def test_a_model_withdraws_an_approval_and_writes_the_summary(framework, vendor)
     assert sum(vendor.model_calls.values()) == 3
 
 
+@pytest.mark.parametrize("framework", FRAMEWORKS)
+def test_a_private_run_takes_no_turn(framework, requests):
+    async def handle(task):
+        with task.private():
+            return await desk(framework).run(script("Harmless."))
+
+    _, ending = turn(handle, exchanges=[{"question": {"prompt": "Secret."}, "answer": "Noted."}])
+    assert "Secret." not in json.dumps(requests) and "messages" not in ending
+
+
 @dataclass
 class Seat:
     customer: str

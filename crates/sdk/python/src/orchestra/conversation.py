@@ -162,7 +162,7 @@ class Conversation:
         self._has_ended = True
         if self.summary_prompt and self._summarize and self.summary == self._opening.get("summary"):
             # The answer must not fail for this, and the excerpts are there.
-            with contextlib.suppress(Exception):
+            with contextlib.suppress(Exception), self._task.private():
                 self.summary = await self._summarize(self.summary_prompt) or self.summary
         written, removed = self._changes()
         ending = {"prompt": self._task.input, "set": written, "remove": removed, "summary": self.summary}

@@ -25,6 +25,10 @@ Item = dict[str, Any]
 _is_hidden: ContextVar[bool] = ContextVar("orchestra_is_hidden", default=False)
 
 
+def is_private() -> bool:
+    return _is_hidden.get()
+
+
 @contextlib.contextmanager
 def hiding(is_hidden: bool = True) -> Iterator[None]:
     """Keeps the calls that are made inside out of the stream."""

@@ -9,6 +9,7 @@ from weakref import WeakKeyDictionary
 from langchain.agents.middleware import ModelRequest, ToolCallRequest
 from langchain_core.messages import AIMessage, BaseMessage, HumanMessage, ToolMessage, convert_to_messages
 from langchain_core.tools import tool
+from langgraph.config import get_config
 
 from ..conversation import AgentRun, Conversation
 from ..options import Usage
@@ -23,7 +24,7 @@ _histories: WeakKeyDictionary[Conversation, list[Any]] = WeakKeyDictionary()
 
 def with_history(task: Task, request: ModelRequest[Any]) -> ModelRequest[Any]:
     """An agent whose messages have earlier turns, as those of a checkpointer do, keeps them."""
-    if (conversation := _turns.conversation_of(task)) is None:
+    if (conversation := _conversation_of(task)) is None:
         return request
     names = [getattr(one, "name", None) for one in request.tools]
     if conversation.waiting and _WITHDRAWAL.name not in names:
@@ -38,11 +39,11 @@ def with_history(task: Task, request: ModelRequest[Any]) -> ModelRequest[Any]:
 def with_withdrawal(task: Task, request: ToolCallRequest) -> ToolCallRequest:
     """The graph does not know the tool that its model was offered."""
     is_ours = request.tool is None and request.tool_call["name"] == _WITHDRAWAL.name
-    return request.override(tool=_WITHDRAWAL) if is_ours and _turns.conversation_of(task) else request
+    return request.override(tool=_WITHDRAWAL) if is_ours and _conversation_of(task) else request
 
 
 def note(task: Task, request: ModelRequest[Any], answer: Sequence[BaseMessage]) -> None:
-    if (conversation := _turns.conversation_of(task)) is None:
+    if (conversation := _conversation_of(task)) is None:
         return
 
     async def ask(prompt: str) -> tuple[str, Usage]:
@@ -52,6 +53,12 @@ def note(task: Task, request: ModelRequest[Any], answer: Sequence[BaseMessage]) 
     conversation._summarize = _turns.summarizer(task, ask)
     new = [*request.messages[_first_new(request.messages) :], *answer]
     conversation._runs.append(lambda: _describe(new))
+
+
+def _conversation_of(task: Task) -> Conversation | None:
+    """An agent that a hook runs, such as a guardrail, takes no turn."""
+    conversation = _turns.conversation_of(task)
+    return None if conversation is None or _models.is_in_hook(get_config().get("metadata")) else conversation
 
 
 def _first_new(messages: Sequence[BaseMessage]) -> int:

@@ -13,12 +13,13 @@ from typing import Any
 from ..conversation import AgentRun, Conversation
 from ..options import Usage
 from ..task import Task, current_task
+from ..transcript import is_private
 from . import _calls
 
 
 def conversation_of(task: Task | None) -> Conversation | None:
     """The conversation that a run takes part in if it begins here. Sub-agents and private runs take none."""
-    if task is None or task.conversation is None or task.conversation._has_ended or task.in_part:
+    if task is None or task.conversation is None or task.conversation._has_ended or task.in_part or is_private():
         return None
     return task.conversation
 
