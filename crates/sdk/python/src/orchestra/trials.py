@@ -31,14 +31,18 @@ class HarmlessPart(Part):
 
 def is_exempt(part: Part) -> bool:
     """Whether it runs in a trial without a question."""
-    return part.kind == "model" or isinstance(part, ReservedPart)
+    # That node only hands a graph its input.
+    return part.kind == "model" or isinstance(part, ReservedPart) or _node(part) == "__start__"
+
+
+def _node(part: Part) -> str:
+    """The name of a node's part also has its place in this run."""
+    return part.name.split(":")[1] if isinstance(part, NodePart) else ""
 
 
 def recorded_call(part: Part, stored: str, input_json: str) -> dict[str, Any]:
     tool = part.tool if isinstance(part, ToolPart) else part.name if part.kind == "tool" else ""
-    # The name of a node's part also has its place in this run.
-    given = part.name.split(":")[1] if isinstance(part, NodePart) else part.name
-    is_optional = isinstance(part, HarmlessPart)
+    given, is_optional = _node(part) or part.name, isinstance(part, HarmlessPart)
     return {"name": stored, "tool": tool, "input_json": input_json, "given_name": given, "is_optional": is_optional}
 
 
