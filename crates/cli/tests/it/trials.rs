@@ -110,7 +110,8 @@ async fn ask(worker: &mut Worker, task: &Task, tool: &str, input: &str) -> Saved
 async fn a_handler_in_a_trial_gets_recorded_results_and_its_questions_stay_out_of_the_inbox() {
     let (node, mut worker) = start_with(true).await;
     let id = &handle(&node, &mut worker).await;
-    assert_eq!(try_out(&node, id, &json!({})).await["output"], 1, "no worker gets this task");
+    let (status, _) = node.post(&format!("/v1/sessions/{id}/trials"), &json!({})).await;
+    assert_eq!(status, StatusCode::BAD_REQUEST, "without a queue, nothing would run");
 
     let play = async {
         let task = worker.task().await;
