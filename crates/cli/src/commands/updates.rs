@@ -1,10 +1,11 @@
 //! `sessions update` and `sessions published`: talks to the handler of a running session.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use api::sessions::{PUBLISHED, UPDATE, UpdateQuery, UpdateRequest};
 use clap::Args;
+use tokio::time::Instant;
 
 use super::arguments::duration;
 use crate::{
