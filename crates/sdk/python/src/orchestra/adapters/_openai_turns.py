@@ -25,7 +25,7 @@ current: ContextVar[Turn | None] = ContextVar("orchestra_turn", default=None)
 
 class Turn:
     def __init__(self, conversation: Conversation, input: Any, options: dict[str, Any], saves_context: bool) -> None:
-        items = agents.ItemHelpers.input_to_new_input_list(input)
+        items: list[Any] = agents.ItemHelpers.input_to_new_input_list(input)
         # Where the user's new messages begin.
         self._first = max((n + 1 for n, item in enumerate(items) if not _is_given(item)), default=0)
         has_history = self._first > 0 or any(options.get(name) for name in _OWN_HISTORY)

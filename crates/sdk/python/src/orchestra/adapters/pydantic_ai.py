@@ -137,7 +137,7 @@ class OrchestraDurability(durable_exec.BaseDurabilityCapability[AgentDepsT]):
         with durable_exec.replay_scope(), _pydantic_usage.saved_run(), hiding(is_hidden):
             # A run inside another, such as that of a tool, takes no turn.
             conversation = None if _is_in_run.get() else _turns.conversation_of(_task())
-            turn = conversation and _pydantic_turns.Turn(_task(), conversation, ctx)
+            turn = None if conversation is None else _pydantic_turns.Turn(_task(), conversation, ctx)
             with _calls.setting(_is_in_run, True), _calls.setting(_pydantic_turns.current, turn):
                 result = await super().wrap_run(ctx, handler=handler)
         if turn is not None:
