@@ -108,6 +108,7 @@ impl Shard {
             conversation: row.id,
             context_from: row.exchanges,
             retention_ms: RETENTION_MS,
+            notes: machine::Notes::default(),
         }))
     }
 
