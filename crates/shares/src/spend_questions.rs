@@ -77,13 +77,15 @@ impl Shares {
     ///
     /// # Errors
     ///
-    /// The first that has not.
+    /// One that has not. The others are asked all the same.
     pub async fn reset_key_elsewhere(&self, tenant: &str, key: &str) -> Result<(), RegionId> {
         let Some(mesh) = &self.mesh else { return Ok(()) };
         let mut result = Ok(());
         for region in self.other_regions() {
             let answer = ask(mesh, region, tenant, Subject::ResetKey(key.to_owned())).await;
-            result = result.and(answer.map(drop).map_err(|_| region));
+            if answer.is_err() {
+                result = Err(region);
+            }
         }
         self.heard.lock().answers.retain(|(_, of, other), _| (of.as_str(), other.as_str()) != (tenant, key));
         result
