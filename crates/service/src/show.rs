@@ -182,7 +182,7 @@ pub(crate) fn working_ms(row: &SessionRow) -> Option<f64> {
 }
 
 /// `None` for one that is no number, as an imported history may have it.
-fn score((score, at): (machine::Score, ids::Timestamp)) -> Option<(String, api::sessions::Score)> {
+fn score((score, at): (machine::Score, Timestamp)) -> Option<(String, api::sessions::Score)> {
     let machine::Score { name, value, comment, by } = score;
     Some((
         name,

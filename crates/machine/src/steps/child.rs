@@ -83,7 +83,7 @@ impl<T: Tables> Update<'_, T> {
         let descendants = root.tree.as_ref().map_or(0, |tree| tree.descendants as usize);
         check_len("number of children in a tree", descendants + 1, limits::DESCENDANTS_MAX)?;
         let of_trial =
-            self.row.trial().and(self.row.labels.iter().find(|(key, _)| key == crate::TRIAL_LABEL));
+            self.row.labels.iter().find(|(key, _)| key == crate::TRIAL_LABEL && self.row.trial().is_some());
         let start = StartSession {
             session: child.session,
             tenant: self.row.tenant.clone(),
