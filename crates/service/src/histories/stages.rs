@@ -187,9 +187,7 @@ impl Histories {
         self.workflows.put(target.group, definition).await?;
         head.lock = copies::supported(target.group, head.lock)?;
         if !head.budgets.is_empty() {
-            self.shards
-                .check_level(target.group, machine::Feature::BudgetKeys.level(), "a budget key needs")
-                .await?;
+            self.shards.check_level(target.group, Feature::BudgetKeys.level(), "a budget key needs").await?;
         }
         self.propose_stage(target, Arc::new(ImportStage::Begin { head, durability }), 0).await.map(drop)
     }
