@@ -47,7 +47,7 @@ impl Reads {
     /// A page of the saved results of a session's tasks.
     pub async fn journal(&self, tenant: &str, id: SessionId, query: JournalQuery) -> Result<JournalPage> {
         let cursor =
-            query.cursor.as_deref().map_or(Some(Cursor::default()), Cursor::parse).ok_or_else(stale)?;
+            query.cursor.map(|text| Cursor::parse(&text).ok_or_else(stale)).transpose()?.unwrap_or_default();
         let group = self.shards.group_of(id)?;
         self.shards.read(group).await?;
         let (mut page, input) = block_in_place(|| {
