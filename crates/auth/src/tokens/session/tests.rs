@@ -73,7 +73,7 @@ async fn a_token_of_a_jwt_has_no_more_rights_or_time_and_ends_with_the_issuers_k
     store.serve(&other);
     store.serve(&rotated);
     let (viewer, key) = (claims(URL, &json!({"roles": ["viewer"]})), EncodingKey::from_secret(&[b'a'; 32]));
-    let jwt = jsonwebtoken::encode(&Header::new(Algorithm::HS256), &viewer, &key).unwrap();
+    let jwt = jsonwebtoken::encode(&Header::new(Algorithm::HS256), &viewer, &key.unwrap()).unwrap();
     let maker = bearer(&tokens, &jwt).await.unwrap();
     let refusal = tokens.admit_scope(&maker, &scope(&[TokenRight::Signal]), HOUR_MS).unwrap_err();
     assert!(refusal.detail.contains("sessions.signal"), "{refusal}");
