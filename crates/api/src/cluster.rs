@@ -141,6 +141,9 @@ pub struct ClusterPlacement {
     pub remaining_seconds: u64,
     /// The running moves.
     pub moves: Vec<ReplicaMove>,
+    /// New shards that have lost their quorum before they took sessions. No shard is appended beyond them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub stranded_shards: Vec<u16>,
 }
 
 /// A change of the nodes that hold a shard.

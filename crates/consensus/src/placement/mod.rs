@@ -4,6 +4,7 @@
 //! asks the leaders of the shards to move their replicas ([`planner`]). The wishes of operators are in the [`Layout`].
 
 mod census;
+mod founding;
 mod layout;
 mod leaders;
 mod operations;
@@ -58,7 +59,9 @@ pub struct Placement {
     pub pending_moves: usize,
     /// An estimate of how long all moves will take.
     pub remaining: Duration,
-    /// Whether nothing is left to move, to found, to delete or to remove.
+    /// The new shards that have lost their quorum before they were opened. No shard is appended beyond them.
+    pub stranded: Vec<ShardId>,
+    /// Whether nothing is left that the cluster could move, found, delete or remove.
     pub is_settled: bool,
 }
 
@@ -148,6 +151,7 @@ impl Node {
             moves: Vec::new(),
             pending_moves: 0,
             remaining: Duration::ZERO,
+            stranded: Vec::new(),
             is_settled: true,
         };
         if let Some((layout, census)) = self.service.census() {
@@ -199,6 +203,10 @@ impl Node {
     }
 
     fn add_moves(&self, placement: &mut Placement, layout: &Layout, mut census: Census) {
+        placement.stranded = census.take_stranded(layout);
+        let is_appending = !layout.before_stranded(&placement.stranded).founding.is_empty()
+            || layout.founding.is_empty()
+                && planner::missing_shards(&self.groups()[&CATALOG], layout, &census) > 0;
         // Nodes receive side by side, each one replica after another.
         let mut busy_for: BTreeMap<Option<NodeId>, Duration> = BTreeMap::new();
         for (shard, state) in &census.shards {
@@ -211,8 +219,7 @@ impl Node {
         }
         let is_whole = census.shards.values().all(|state| state.is_led && state.learners.is_empty())
             && census.nodes.values().all(|node| node.health != plan::Health::Joining)
-            && self.service.fewest_shards(&census, |report| report.shards) >= layout.shards.into()
-            && planner::missing_shards(&self.groups()[&CATALOG], layout, &census) == 0;
+            && self.service.fewest_shards(&census, |report| report.shards) >= layout.shards.into();
         for (shard, target) in census.settle().concat() {
             *busy_for.entry(target).or_default() += self.transfer(shard, target).2;
             placement.pending_moves += 1;
@@ -220,11 +227,8 @@ impl Node {
         placement.replicas = Some(layout.replicas);
         placement.remaining = busy_for.into_values().max().unwrap_or_default();
         let is_quiet = placement.moves.is_empty() && placement.pending_moves == 0;
-        placement.is_settled = is_whole
-            && is_quiet
-            && layout.leaving.is_empty()
-            && layout.founding.is_empty()
-            && self.follows(layout);
+        placement.is_settled =
+            is_whole && is_quiet && layout.leaving.is_empty() && !is_appending && self.follows(layout);
     }
 
     /// Whether this node starts sessions in all shards, and has deleted the replicas that have moved away.

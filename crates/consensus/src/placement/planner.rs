@@ -82,23 +82,18 @@ impl Planner {
         for (shard, voters) in &self.running {
             census.shards.entry(*shard).and_modify(|state| state.moving_to = Some(voters.clone()));
         }
+        let openable = layout.before_stranded(&census.take_stranded(&layout));
         let mut revised = layout.clone();
         revised.leaving.retain(|node| census.nodes.contains_key(node));
         if layout.founding.is_empty() {
             revised.founding = census.founders(missing_shards(catalog, &layout, &census).min(FOUNDED_MAX));
-        } else if self.are_founded(groups, &layout, &census).await {
-            tracing::info!(shards = layout.known_shards(), "appended shards");
-            (revised.shards, revised.founding) = (layout.known_shards(), Vec::new());
+        } else if !openable.founding.is_empty() && self.are_founded(groups, &openable, &census).await {
+            tracing::info!(shards = openable.known_shards(), "appended shards");
+            revised.shards = openable.known_shards();
+            revised.founding.drain(..openable.founding.len());
         }
         if revised != layout {
             return catalog.rearrange_here(Rearrangement::Revise { from: Some(layout), to: revised }).await;
-        }
-        // Until they report, the shards that are being founded weigh on their founders.
-        for (shard, founders) in (layout.shards..).map(ShardId).zip(&layout.founding) {
-            let state = census.shards.entry(shard).or_default();
-            if state.voters.is_empty() {
-                state.voters.clone_from(founders);
-            }
         }
         for step in census.next_moves() {
             self.begin(groups, &census, step);
@@ -133,6 +128,7 @@ impl Planner {
         };
         let are_begun = !join_all((layout.shards..layout.known_shards()).map(found)).await.contains(&false);
         are_begun
+            && census.has_quorums_of_members(layout)
             && self.service.fewest_shards(census, |report| report.known_shards)
                 >= layout.known_shards().into()
     }
@@ -176,14 +172,13 @@ impl Planner {
     }
 }
 
-/// Whether a node is known to have no replica but that of shard 0, and no vote there.
+/// Whether a node is known to have no replica but that of shard 0, and no vote there. A replica of a stranded
+/// shard does not count, and neither does that of a silent node in any shard that is being founded.
 fn is_empty(node: NodeId, layout: &Layout, census: &Census) -> bool {
-    let is_founder = layout.founding.iter().any(|founders| founders.contains(&node));
     let is_silent = census.nodes.get(&node).is_none_or(|node| node.health.is_silent());
-    let mut shards = census.shards.values().take(layout.shards.into());
-    (!is_founder || is_silent)
-        && shards.all(|state| {
-            let members = state.voters.iter().chain(&state.learners).chain(state.moving_to.iter().flatten());
-            !state.voters.is_empty() && members.copied().all(|member| member != node)
-        })
+    let mut shards = census.shards.iter().filter(|(shard, _)| shard.0 < layout.shards || !is_silent);
+    shards.all(|(_, state)| {
+        let members = state.voters.iter().chain(&state.learners).chain(state.moving_to.iter().flatten());
+        !state.voters.is_empty() && members.copied().all(|member| member != node)
+    })
 }

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use consensus::{ChangeError, Group, Node, PlacementOptions, conformance};
+use consensus::{ChangeError, Group, Member, Node, PlacementOptions, conformance};
 use ids::{NodeId, RegionId, ScopeId, Seq, SessionId, ShardId};
 use machine::{Command, Key, NodeKind, Outcome, Read as _};
+use openraft::ChangeMembers;
 use tokio::time::timeout;
 
 use crate::{
@@ -173,6 +174,30 @@ async fn the_replicas_of_a_dead_node_are_made_anew_and_it_gets_others_when_it_re
     until("it has its share", || cluster.node(1).placement().nodes[&NodeId(1)].replicas >= 6).await;
     until_settled(&cluster).await;
     assert_eq!(count_sessions(cluster.node(0)).await, 20);
+}
+
+/// Nodes 98 and 99 stand for founders that were lost and then removed.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_shard_that_has_lost_its_founders_holds_up_no_earlier_shard_and_no_removal() {
+    let cluster = cluster(2, 1).await;
+    let node = cluster.node(0);
+    start_sessions(node, 0..10).await;
+    let (catalog, mut layout) = (cluster.replica(0, 0), node.layout().unwrap());
+    let stranded = ShardId(layout.shards + 1);
+    layout.founding = vec![[NodeId(1)].into(), [2, 98, 99].map(NodeId).into()];
+    let members = catalog.members().into_iter();
+    let members =
+        members.map(|(id, of)| (id.0, Member { layout: Some(Box::new(layout.clone())), ..of.member }));
+    let revision = ChangeMembers::<u64, Member>::SetNodes(members.collect());
+    conformance::raft(catalog).change_membership(revision, true).await.unwrap();
+
+    until("the earlier shard is open", || node.groups().len() == usize::from(stranded.0)).await;
+    until_settled(&cluster).await;
+    node.remove_node(NodeId(2), false).await.unwrap();
+    until("the cluster has settled", || node.placement().is_settled).await;
+    assert_eq!(node.placement().stranded, [stranded]);
+    assert!(node.groups().get(&stranded).is_none());
+    assert_eq!(count_sessions(node).await, 10);
 }
 
 /// Nodes 1 and 2 are a majority of the voters that node 2 remembers. One is stale, and the other is empty.

@@ -109,6 +109,7 @@ fn describe_placement(placement: &Placement, key_shards: u16) -> ClusterPlacemen
         pending_moves: placement.pending_moves,
         remaining_seconds: seconds(placement.remaining),
         moves: placement.moves.iter().map(describe).collect(),
+        stranded_shards: placement.stranded.iter().map(|shard| shard.0).collect(),
     }
 }
 

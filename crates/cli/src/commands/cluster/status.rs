@@ -180,6 +180,12 @@ fn print_placement(status: &ClusterStatus, placement: &ClusterPlacement) {
         let (shards, state) = (status.shards.len(), progress(placement));
         line(format!("shards: {shards}, replicas of each: {replicas}; {state}"));
     }
+    for shard in &placement.stranded_shards {
+        line(format!(
+            "new shard {shard} has lost its quorum and has no sessions; no further shard is appended until its nodes \
+             return, or you run `orchestra cluster recover`"
+        ));
+    }
     if placement.moves.is_empty() {
         return;
     }

@@ -86,6 +86,29 @@ fn new_shards_are_founded_across_zones_on_the_emptiest_nodes() {
 }
 
 #[test]
+fn a_new_shard_is_stranded_only_while_most_of_its_founders_are_dead_or_being_removed() {
+    let founding = [[0, 1, 3], [0, 3, 4], [0, 1, 2]].map(|voters| voters.map(NodeId).into()).into();
+    let layout = crate::Layout { founding, ..crate::Layout::new(3, 4) };
+    let mut census = cluster(5, 1, 4);
+    change(&mut census, 3).health = Health::Dead;
+    change(&mut census, 4).health = Health::Silent;
+    assert_eq!(census.take_stranded(&layout), []);
+    change(&mut census, 4).is_leaving = true;
+    assert_eq!(census.take_stranded(&layout), [ShardId(5)]);
+    assert_eq!(layout.before_stranded(&[ShardId(5)]).known_shards(), 5);
+    assert_eq!((replicas_on(&census, 3), replicas_on(&census, 4)), (1, 0));
+    change(&mut census, 3).health = Health::Up;
+    assert_eq!(census.take_stranded(&layout), []);
+    assert!(census.has_quorums_of_members(&layout));
+
+    // Two founders return after their removal, and elect a leader.
+    census.nodes.retain(|node, _| node.0 < 3);
+    census.shards.get_mut(&ShardId(5)).unwrap().is_led = true;
+    assert_eq!(census.take_stranded(&layout), []);
+    assert!(!census.has_quorums_of_members(&layout));
+}
+
+#[test]
 fn any_cluster_settles_with_its_replicas_apart_and_off_leaving_nodes() {
     for seed in 0..300 {
         let mut random = StdRng::seed_from_u64(seed);
