@@ -25,7 +25,7 @@ use self::{census::SILENT_AFTER, plan::Census};
 use crate::{Group, Leadership, Node, groups::CATALOG, has_quorum};
 
 /// About how long a move takes beyond sending its rows.
-const MOVE_OVERHEAD: Duration = Duration::from_millis(500);
+const MOVE_OVERHEAD: Duration = planner::MOVE_PAUSE.saturating_add(Duration::from_millis(500));
 
 /// How a node takes part in placing replicas.
 #[derive(Debug, Clone)]

@@ -25,7 +25,7 @@ use crate::{
 
 const INTERVAL: Duration = Duration::from_millis(200);
 /// Pause before each move. Moves of small shards in close succession would delay the sessions of all shards.
-const MOVE_PAUSE: Duration = Duration::from_millis(400);
+pub(super) const MOVE_PAUSE: Duration = Duration::from_millis(400);
 /// How long a shard is left alone after its move has failed.
 const FAILURE_PAUSE: Duration = Duration::from_secs(1);
 /// How long the planner waits for one change of shard 0.
