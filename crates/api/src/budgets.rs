@@ -9,6 +9,8 @@ use crate::{
     error::{ApiError, Result},
     number::{WholeNumber, nullable},
     operations::Operation,
+    paging::{Listed, Position},
+    text::Text,
 };
 
 /// Lists spend and budgets.
@@ -36,12 +38,18 @@ pub(crate) fn tenant_schema() -> Schema {
 }
 
 /// Whose budgets to list.
-#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct BudgetQuery {
     /// List every tenant that has a budget or has spent something, instead of the caller's. Needs an admin token.
     #[serde(default)]
     pub all_tenants: bool,
+    /// Page size; values outside 1 to 1,000 are clamped. Without it, the page has the rest of the list.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub limit: Option<usize>,
+    /// `next_cursor` of the previous page.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cursor: Option<Text<Position>>,
 }
 
 /// The spend and the budgets of tenants.
@@ -49,6 +57,8 @@ pub struct BudgetQuery {
 pub struct BudgetList {
     /// Sorted by tenant. A router adds up all regions, unless each has limits of its own.
     pub budgets: Vec<TenantBalance>,
+    /// `cursor` for the next page; null on the last page.
+    pub next_cursor: Option<Text<Position>>,
     /// At a router: the regions that take no requests. Only what they last reported against a limit counts.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub missing_regions: Vec<String>,
@@ -79,6 +89,12 @@ pub struct TenantBalance {
     /// At a router, if each region has limits of its own: the name of the region.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub region: Option<String>,
+}
+
+impl Listed for TenantBalance {
+    fn position(&self) -> Position {
+        Position::of(&[&self.tenant])
+    }
 }
 
 /// What was spent on models.

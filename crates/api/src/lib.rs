@@ -37,6 +37,7 @@ mod number;
 pub mod openai;
 pub mod openapi;
 pub mod operations;
+pub mod paging;
 pub mod queues;
 pub mod router;
 pub mod schedules;

@@ -12,7 +12,8 @@ use crate::{
     error::{ApiError, Result},
     number::WholeNumber,
     operations::Operation,
-    text::Text,
+    paging::{Listed, Paging, Position},
+    text::{Text, TextForm as _},
 };
 
 /// Periods of rate limits: a second to a day.
@@ -21,9 +22,10 @@ const PERIOD_MS: RangeInclusive<u32> = 1_000..=86_400_000;
 const RATE_MAX: u32 = 1_000_000;
 
 /// Lists the tenant's workers.
-pub const LIST_WORKERS: Endpoint<(), (), WorkerList> = Endpoint::new(Operation::ListWorkers, |doc| {
-    doc.summary("List the workers connected to any node that responds");
-});
+pub const LIST_WORKERS: Endpoint<WorkersQuery, (), WorkerList> =
+    Endpoint::new(Operation::ListWorkers, |doc| {
+        doc.summary("List the workers connected to any node that responds");
+    });
 
 /// Lists the tenant's queues.
 pub const LIST: Endpoint<QueuesQuery, (), QueueList> = Endpoint::new(Operation::ListQueues, |doc| {
@@ -39,11 +41,25 @@ pub const SET: Endpoint<(), SetQueueRequest, Done> = Endpoint::new(Operation::Se
 
 pub(crate) const ENDPOINTS: &[&dyn Describe] = &[&LIST_WORKERS, &LIST, &SET];
 
+/// Selects a page of workers.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct WorkersQuery {
+    /// Page size; values outside 1 to 1,000 are clamped. Without it, the page has the rest of the list.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub limit: Option<usize>,
+    /// `next_cursor` of the previous page.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cursor: Option<Text<Position>>,
+}
+
 /// The connected workers of a tenant.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct WorkerList {
-    /// The workers of all nodes that responded.
+    /// The workers of all nodes that responded, by name. Those of one name and node are on the same page.
     pub workers: Vec<Worker>,
+    /// `cursor` for the next page; null on the last page.
+    pub next_cursor: Option<Text<Position>>,
     /// Nodes that did not respond, so that their workers are missing.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub nodes_missing: Vec<u64>,
@@ -72,21 +88,35 @@ pub struct Worker {
     pub region: Option<String>,
 }
 
-/// Selects a page of the stranded sessions of each queue.
+impl Listed for Worker {
+    fn position(&self) -> Position {
+        Position::of(&[&self.name, &self.node.to_string()])
+    }
+}
+
+/// Selects a page of queues, or of the stranded sessions of each queue.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct QueuesQuery {
-    /// The `next_cursor` of a queue on the previous page.
+    /// Page size; values outside 1 to 1,000 are clamped. Without it, the page has the rest of the list.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub limit: Option<usize>,
+    /// `next_cursor` of the previous page. That of a queue continues its stranded sessions instead, and lists the
+    /// queues from the first, so send it without `limit`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(with = "Option<Text<SessionId>>")]
+    #[schemars(extend("pattern" = "^(ses_[0-9a-z]{5}_[0-9a-z]{20}|([0-9a-fA-F]{2})*)$"))]
     pub cursor: Option<String>,
 }
 
 impl QueuesQuery {
-    /// The session after which the page begins.
-    pub fn after(&self) -> Result<Option<SessionId>> {
-        let after = self.cursor.as_deref().map(str::parse).transpose();
-        after.map_err(|_| ApiError::invalid("cursor: expected the `next_cursor` of a previous page"))
+    /// The page of queues, and the session after which their stranded ones begin.
+    pub fn pages(&self) -> Result<(Paging, Option<SessionId>)> {
+        let text = self.cursor.as_deref();
+        let cursor = text.and_then(Position::parse).map(Text);
+        let session = text.filter(|_| cursor.is_none()).map(str::parse::<SessionId>).transpose();
+        let session = session
+            .map_err(|_| ApiError::invalid("cursor: expected the `next_cursor` of a previous page"))?;
+        Ok((Paging { limit: self.limit, cursor }, session))
     }
 }
 
@@ -95,6 +125,8 @@ impl QueuesQuery {
 pub struct QueueList {
     /// Every queue with workers, tasks or a limit, sorted by name. A router adds up all regions.
     pub queues: Vec<Queue>,
+    /// `cursor` for the next page; null on the last page.
+    pub next_cursor: Option<Text<Position>>,
     /// Nodes that did not respond, so that their workers and tasks are missing.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub nodes_missing: Vec<u64>,
@@ -131,6 +163,12 @@ pub struct Queue {
     /// Present if more stranded sessions may follow: the `cursor` of their page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_cursor: Option<String>,
+}
+
+impl Listed for Queue {
+    fn position(&self) -> Position {
+        Position::of(&[&self.queue])
+    }
 }
 
 impl Queue {

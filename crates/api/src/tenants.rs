@@ -13,6 +13,8 @@ use crate::{
     error::{ApiError, Result},
     number::WholeNumber,
     operations::Operation,
+    paging::{Listed, Position},
+    text::Text,
 };
 
 /// The name of a tenant's monthly limit of tokens, which its budget has.
@@ -59,12 +61,18 @@ pub const DELETE: Endpoint<(), (), Done> = Endpoint::new(Operation::DeleteTenant
 pub(crate) const ENDPOINTS: &[&dyn Describe] = &[&GET, &LIST, &SET, &SUSPEND, &RESUME, &DELETE];
 
 /// Which tenants to list.
-#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TenantQuery {
     /// Only this one, whatever it has.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tenant: Option<String>,
+    /// Page size; values outside 1 to 1,000 are clamped. Without it, the page has the rest of the list.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub limit: Option<usize>,
+    /// `next_cursor` of the previous page.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cursor: Option<Text<Position>>,
 }
 
 /// Tenants with their quotas.
@@ -72,6 +80,8 @@ pub struct TenantQuery {
 pub struct TenantList {
     /// Sorted by name. A router adds up all regions, unless their limits or statuses are their own.
     pub tenants: Vec<TenantState>,
+    /// `cursor` for the next page; null on the last page.
+    pub next_cursor: Option<Text<Position>>,
     /// At a router: the regions that take no requests, and are left out.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub missing_regions: Vec<String>,
@@ -93,6 +103,12 @@ pub struct TenantState {
     /// At a router that does not add up the regions: the name of the region.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub region: Option<String>,
+}
+
+impl Listed for TenantState {
+    fn position(&self) -> Position {
+        Position::of(&[&self.tenant])
+    }
 }
 
 /// What a tenant uses of a quota.

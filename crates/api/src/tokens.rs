@@ -12,6 +12,7 @@ use crate::{
     endpoint::{Describe, Done, Endpoint},
     error::{self, ApiError, Result},
     operations::Operation,
+    paging::{Listed, Position},
     text::{Text, TextForm},
 };
 
@@ -157,12 +158,18 @@ impl fmt::Debug for CreatedToken {
 }
 
 /// Whose tokens to list.
-#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TokenQuery {
     /// List the tokens of all tenants, instead of the caller's. Needs the right `tenants.read`.
     #[serde(default)]
     pub all_tenants: bool,
+    /// Page size; values outside 1 to 1,000 are clamped. Without it, the page has the rest of the list.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub limit: Option<usize>,
+    /// `next_cursor` of the previous page.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cursor: Option<Text<Position>>,
 }
 
 /// Tokens, among them revoked and expired ones.
@@ -170,6 +177,8 @@ pub struct TokenQuery {
 pub struct TokenList {
     /// Sorted by tenant, oldest first. A router lists a token for each region if they differ about it.
     pub tokens: Vec<TokenSummary>,
+    /// `cursor` for the next page; null on the last page.
+    pub next_cursor: Option<Text<Position>>,
     /// At a router: the regions that take no requests, and are left out.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub missing_regions: Vec<String>,
@@ -203,6 +212,12 @@ pub struct TokenSummary {
     /// At a router, if the regions differ about the token: the name of the region.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub region: Option<String>,
+}
+
+impl Listed for TokenSummary {
+    fn position(&self) -> Position {
+        Position::of(&[&self.tenant, &self.created_at.to_string(), &self.id.to_string()])
+    }
 }
 
 impl From<TokenRow> for TokenSummary {

@@ -5,6 +5,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use api::{
     ApiError, Result,
     budgets::{BudgetList, SetBudgetRequest, TenantBalance},
+    paging::Paging,
 };
 use consensus::Group;
 use ids::ShardId;
@@ -47,10 +48,11 @@ impl Budgets {
     /// # Errors
     ///
     /// A shard cannot be read.
-    pub async fn list(&self, tenants: Tenants<'_>) -> Result<BudgetList> {
+    pub async fn list(&self, tenants: Tenants<'_>, paging: &Paging) -> Result<BudgetList> {
         let views: Vec<_> = self.shards.read_all().await?.into_iter().map(Group::view).collect();
-        let budgets = self.read(&views, self.names(&views, tenants)?)?;
-        Ok(BudgetList { budgets, missing_regions: Vec::new() })
+        let (names, next_cursor) = paging.select(self.names(&views, tenants)?);
+        let budgets = self.read(&views, names.into_iter().collect())?;
+        Ok(BudgetList { budgets, next_cursor, missing_regions: Vec::new() })
     }
 
     /// Spend and budgets as this node has them, with what it has heard of other regions.

@@ -8,6 +8,7 @@ use std::{
 
 use api::{
     ApiError, Result,
+    paging::Paging,
     queues::{Queue, QueueList, SetQueueRequest, Worker, WorkerList},
 };
 use consensus::Group;
@@ -104,7 +105,7 @@ impl Queues {
     }
 
     /// Lists the tenant's workers at every node that responds.
-    pub async fn list_workers(&self, tenant: &str) -> WorkerList {
+    pub async fn list_workers(&self, tenant: &str, paging: &Paging) -> WorkerList {
         let mut workers = Vec::new();
         let (listings, nodes_missing) = self.workers.list(None).await;
         for (node, listing) in listings {
@@ -113,16 +114,17 @@ impl Queues {
                 workers.push(Worker { name, silent_ms, queues, capacity, busy, node: node.0, region: None });
             }
         }
-        WorkerList { workers, nodes_missing, missing_regions: Vec::new() }
+        let (workers, next_cursor) = paging.select(workers);
+        WorkerList { workers, next_cursor, nodes_missing, missing_regions: Vec::new() }
     }
 
-    /// Lists every queue of the tenant that has workers, tasks or a limit, with the stranded sessions that follow
+    /// Lists the queues of the tenant that have workers, tasks or a limit, with the stranded sessions that follow
     /// `after`.
     ///
     /// # Errors
     ///
     /// The limits cannot be read.
-    pub async fn list(&self, tenant: &str, after: Option<SessionId>) -> Result<QueueList> {
+    pub async fn list(&self, tenant: &str, paging: &Paging, after: Option<SessionId>) -> Result<QueueList> {
         let mut queues: BTreeMap<String, Queue> = BTreeMap::new();
         let (listings, nodes_missing) = self.workers.list(after).await;
         for (_, listing) in listings {
@@ -151,11 +153,9 @@ impl Queues {
             queue.limit = Some(limit.tasks);
             queue.per_ms = (limit.per_ms > 0).then_some(limit.per_ms);
         }
-        Ok(QueueList {
-            queues: queues.into_iter().map(|(name, queue)| Queue { queue: name, ..queue }).collect(),
-            nodes_missing,
-            missing_regions: Vec::new(),
-        })
+        let (queues, next_cursor) =
+            paging.select(queues.into_iter().map(|(name, queue)| Queue { queue: name, ..queue }));
+        Ok(QueueList { queues, next_cursor, nodes_missing, missing_regions: Vec::new() })
     }
 
     /// How many workers each queue of every tenant needs in the whole cluster. Empty if the limits cannot be read.

@@ -64,7 +64,7 @@ impl StoredTokens {
         Ok(row)
     }
 
-    /// The tokens of a tenant, or of all: by tenant, oldest first.
+    /// The tokens of a tenant, or of all.
     ///
     /// # Errors
     ///
@@ -73,9 +73,8 @@ impl StoredTokens {
         let catalog = self.catalog()?;
         self.shards.read(catalog).await?;
         let view = catalog.latest();
-        let mut rows = read_tokens(&view, tenant);
+        let rows = read_tokens(&view, tenant);
         view.check().map_err(errors::storage)?;
-        rows.sort_by(|a, b| a.token.tenant.cmp(&b.token.tenant).then(a.created_at.cmp(&b.created_at)));
         Ok(rows)
     }
 

@@ -43,7 +43,7 @@ pub(super) async fn queues(client: &Client) -> anyhow::Result<QueueList> {
     let mut all = client.call(&queues::LIST).send().await?.body;
     for queue in &mut all.queues {
         while let Some(cursor) = queue.next_cursor.take() {
-            let query = QueuesQuery { cursor: Some(cursor) };
+            let query = QueuesQuery { limit: None, cursor: Some(cursor) };
             let page = client.call(&queues::LIST).query(&query).send().await?.body;
             all.nodes_missing.extend(page.nodes_missing);
             all.missing_regions.extend(page.missing_regions);

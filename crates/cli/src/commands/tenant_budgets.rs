@@ -57,8 +57,12 @@ fn limit(given: &str) -> Result<Amount, String> {
 pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
     let (remote, answer, done) = match command {
         Command::List { all_tenants, remote } => {
-            let list =
-                remote.client()?.call(&budgets::LIST).query(&BudgetQuery { all_tenants }).send().await?;
+            let list = remote
+                .client()?
+                .call(&budgets::LIST)
+                .query(&BudgetQuery { all_tenants, ..BudgetQuery::default() })
+                .send()
+                .await?;
             if remote.output == Format::Json {
                 json(&list.json);
             } else {

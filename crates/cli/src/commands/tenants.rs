@@ -96,10 +96,15 @@ fn change(given: &str) -> Result<Change, String> {
 pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
     let (remote, answer, done) = match command {
         Command::List { remote } => {
-            return print(&remote, Some(TenantQuery { tenant: None }), overview).await;
+            return print(&remote, Some(TenantQuery::default()), overview).await;
         }
         Command::Show { tenant, remote } => {
-            return print(&remote, tenant.map(|tenant| TenantQuery { tenant: Some(tenant) }), details).await;
+            return print(
+                &remote,
+                tenant.map(|tenant| TenantQuery { tenant: Some(tenant), ..TenantQuery::default() }),
+                details,
+            )
+            .await;
         }
         Command::Set { tenant, changes, remote } => {
             let mut request = SetQuotasRequest { quotas: BTreeMap::new() };
@@ -139,11 +144,12 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
 
 /// Deletes a tenant. Returns its state in every region once that is complete.
 async fn delete(remote: &Remote, tenant: &str) -> anyhow::Result<serde_json::Value> {
-    let (client, query) = (remote.client()?, TenantQuery { tenant: Some(tenant.to_owned()) });
+    let (client, query) =
+        (remote.client()?, TenantQuery { tenant: Some(tenant.to_owned()), ..TenantQuery::default() });
     client.call(&tenants::DELETE).path(tenant).send().await?;
     loop {
         let list = client.call(&tenants::LIST).query(&query).send_with_retries().await?;
-        let TenantList { tenants: states, missing_regions } = &list.body;
+        let TenantList { tenants: states, missing_regions, .. } = &list.body;
         if missing_regions.is_empty()
             && states.iter().all(|state| state.status != TenantStatus::Deleting.name())
         {

@@ -75,7 +75,12 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
         Command::Create(args) => create(args).await?,
         Command::List { all_tenants, remote } => {
-            let list = remote.client()?.call(&tokens::LIST).query(&TokenQuery { all_tenants }).send().await?;
+            let list = remote
+                .client()?
+                .call(&tokens::LIST)
+                .query(&TokenQuery { all_tenants, ..TokenQuery::default() })
+                .send()
+                .await?;
             if remote.output == Format::Json {
                 output::json(&list.json);
             } else {

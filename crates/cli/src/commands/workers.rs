@@ -148,7 +148,7 @@ fn warn_of_silent(nodes: &[u64]) {
 }
 
 async fn stranded(remote: &Remote) -> anyhow::Result<ExitCode> {
-    let QueueList { queues, nodes_missing, missing_regions } = pages::queues(&remote.client()?).await?;
+    let QueueList { queues, nodes_missing, missing_regions, .. } = pages::queues(&remote.client()?).await?;
     warn_of_missing(&missing_regions, "queues");
     warn_of_silent(&nodes_missing);
     let mut stranded = Vec::new();

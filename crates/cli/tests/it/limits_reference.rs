@@ -99,6 +99,10 @@ fn requests() -> Vec<Row> {
         row("steps shown when a session is read", "1,000"),
         row("steps in a page of `/describe`", "1,000"),
         row("workflows, or tools of the MCP server, in a page", count(api::workflows::PAGE_MAX)),
+        row(
+            "workers, queues, tokens, tenants or budgets in a page; all without a `limit`",
+            count(api::paging::PAGE_MAX),
+        ),
         row("steps in a page of `/steps`", count(api::timeline::STEPS_PAGE_MAX)),
         row("events behind the spans or the profile of a session", "200,000"),
         row("time that a search for sessions takes in one request; a cursor continues it", "0.8 s"),
@@ -228,6 +232,7 @@ fn agents() -> Vec<Row> {
             "OpenAI-compatible call",
             "a body of 64 MiB; 512 tools; an answer of 1 MiB; 2,048 texts to embed; an hour",
         ),
+        row("messages in such a call of a model role, which has to be decoded", "about 100,000 short ones"),
         row("value in an approval's form at the MCP server", "64 KiB"),
         row("result of a tool of the MCP server; a larger one is named by its URL", "8 MiB"),
     ]

@@ -10,7 +10,7 @@ use crate::{
     fixture::{Fixture, TIMEOUT},
     grpc::connect,
     large_histories::orchestra,
-    workers::one_task,
+    workers::{WorkerProcess, one_task},
 };
 
 fn texts(list: &Value, field: &str) -> Vec<String> {
@@ -129,6 +129,45 @@ async fn stranded_sessions_have_a_cursor() {
     let last = queue(&format!("?cursor={}", first["next_cursor"].as_str().unwrap())).await;
     assert_eq!((&last["stranded"], last.get("next_cursor")), (&json!(ids[100..]), None));
     assert!(node.get("/v1/queues?cursor=7").await.0.is_client_error());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn workers_queues_tokens_tenants_and_budgets_have_a_cursor() {
+    const ADMIN: &str = "secret-of-the-admin";
+    let config = "[[tokens]]\ntenant = 'a'\ntoken_env = 'ADMIN'\nadmin = true\n";
+    let mut node = Fixture::with_env(config, &[("ADMIN".into(), ADMIN.into())]).await;
+    node.set_token(Some(ADMIN));
+    let (names, endpoint) = (["a", "b", "c"], format!("http://{}", node.grpc));
+    let _workers = names.map(|name| {
+        let options = ["--endpoints", &endpoint, "--token", ADMIN, "--name", name, "--queue", name];
+        WorkerProcess::with_options(&options, &["cat"])
+    });
+    for name in names {
+        let budget = node.request(Method::PUT, &format!("/v1/budgets/{name}")).json(&json!({"tokens": 7}));
+        assert_eq!(node.send(budget).await.0, StatusCode::OK);
+        let token = json!({"name": "n", "tenant": name, "roles": ["viewer"]});
+        assert_eq!(node.post("/v1/tokens", &token).await.0, StatusCode::CREATED);
+    }
+    let connected =
+        async || (node.get("/v1/workers").await.1["workers"].as_array()?.len() == 3).then_some(());
+    wait_until("all workers", TIMEOUT, connected).await.unwrap();
+
+    for (list, query, field) in [
+        ("workers", "", "name"),
+        ("queues", "", "queue"),
+        ("tokens", "all_tenants=true&", "tenant"),
+        ("tenants", "", "tenant"),
+        ("budgets", "all_tenants=true&", "tenant"),
+    ] {
+        let get = async |page: &str| node.get(&format!("/v1/{list}?{query}{page}")).await;
+        let (whole, first) = (get("").await.1, get("limit=2").await.1);
+        let last = get(&format!("limit=2&cursor={}", first["next_cursor"].as_str().unwrap())).await.1;
+        assert_eq!(texts(&whole[list], field), names, "{list}");
+        assert_eq!(texts(&first[list], field), ["a", "b"], "{list}");
+        assert_eq!(texts(&last[list], field), ["c"], "{list}");
+        assert!(whole["next_cursor"].is_null() && last["next_cursor"].is_null(), "{list}");
+        assert!(get("cursor=7").await.0.is_client_error(), "{list}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

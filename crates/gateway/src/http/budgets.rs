@@ -5,6 +5,7 @@ use std::sync::Arc;
 use api::{
     ApiError, Done, Right,
     budgets::{BudgetList, BudgetQuery, SetBudgetRequest},
+    paging::Paging,
 };
 use axum::extract::{Path, Query, State, rejection::QueryRejection};
 use service::Tenants;
@@ -18,12 +19,12 @@ pub(super) async fn list(
     Caller(caller): Caller,
     query: Result<Query<BudgetQuery>, QueryRejection>,
 ) -> Result<Json<BudgetList>, ApiError> {
-    let Query(BudgetQuery { all_tenants }) = query?;
+    let Query(BudgetQuery { all_tenants, limit, cursor }) = query?;
     if all_tenants {
         caller.require(Right::TenantsRead)?;
     }
     let tenants = if all_tenants { Tenants::All } else { Tenants::One(&caller.tenant) };
-    Ok(Json(gateway.budgets.list(tenants).await?))
+    Ok(Json(gateway.budgets.list(tenants, &Paging { limit, cursor }).await?))
 }
 
 /// Sets the budget of a tenant.

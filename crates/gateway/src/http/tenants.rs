@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use api::{
     ApiError, Done,
+    paging::Paging,
     tenants::{SetQuotasRequest, TenantList, TenantQuery},
 };
 use axum::extract::{Path, Query, State, rejection::QueryRejection};
@@ -17,7 +18,7 @@ pub(super) async fn get(
     State(gateway): State<Arc<Gateway>>,
     Tenant(tenant): Tenant,
 ) -> Result<Json<TenantList>, ApiError> {
-    Ok(Json(gateway.quotas.list(Some(&tenant)).await?))
+    Ok(Json(gateway.quotas.list(Some(&tenant), &Paging::default()).await?))
 }
 
 /// Any tenant, or all.
@@ -25,8 +26,8 @@ pub(super) async fn list(
     State(gateway): State<Arc<Gateway>>,
     query: Result<Query<TenantQuery>, QueryRejection>,
 ) -> Result<Json<TenantList>, ApiError> {
-    let Query(TenantQuery { tenant }) = query?;
-    Ok(Json(gateway.quotas.list(tenant.as_deref()).await?))
+    let Query(TenantQuery { tenant, limit, cursor }) = query?;
+    Ok(Json(gateway.quotas.list(tenant.as_deref(), &Paging { limit, cursor }).await?))
 }
 
 /// Changes some quotas of a tenant.

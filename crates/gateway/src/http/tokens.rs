@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use api::{
     ApiError, Done, Right, Text, error,
-    tokens::{CreateTokenRequest, CreatedToken, TokenList, TokenQuery},
+    paging::Paging,
+    tokens::{CreateTokenRequest, CreatedToken, TokenList, TokenQuery, TokenSummary},
 };
 use auth::{Principal, Roles};
 use axum::{
@@ -102,12 +103,13 @@ pub(super) async fn list(
     Caller(caller): Caller,
     query: Result<Query<TokenQuery>, QueryRejection>,
 ) -> Result<Json<TokenList>, ApiError> {
-    let Query(TokenQuery { all_tenants }) = query?;
+    let Query(TokenQuery { all_tenants, limit, cursor }) = query?;
     if all_tenants {
         caller.require(Right::TenantsRead)?;
     }
     let rows = gateway.token_store.rows.list((!all_tenants).then_some(caller.tenant.as_str())).await?;
-    Ok(Json(TokenList { tokens: rows.into_iter().map(Into::into).collect(), missing_regions: Vec::new() }))
+    let (tokens, next_cursor) = Paging { limit, cursor }.select(rows.into_iter().map(TokenSummary::from));
+    Ok(Json(TokenList { tokens, next_cursor, missing_regions: Vec::new() }))
 }
 
 pub(super) async fn revoke(

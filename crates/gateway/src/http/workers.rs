@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use api::{
     Done, Result,
-    queues::{QueueList, QueuesQuery, WorkerList},
+    paging::Paging,
+    queues::{QueueList, QueuesQuery, WorkerList, WorkersQuery},
 };
 use axum::extract::{Path, Query, State, rejection::QueryRejection};
 
@@ -12,8 +13,13 @@ use super::{Body, Json, Tenant, parse};
 use crate::state::Gateway;
 
 /// The connected workers.
-pub(super) async fn workers(State(gateway): State<Arc<Gateway>>, Tenant(tenant): Tenant) -> Json<WorkerList> {
-    Json(gateway.queues.list_workers(&tenant).await)
+pub(super) async fn workers(
+    State(gateway): State<Arc<Gateway>>,
+    Tenant(tenant): Tenant,
+    query: Result<Query<WorkersQuery>, QueryRejection>,
+) -> Result<Json<WorkerList>> {
+    let Query(WorkersQuery { limit, cursor }) = query?;
+    Ok(Json(gateway.queues.list_workers(&tenant, &Paging { limit, cursor }).await))
 }
 
 /// Every queue with workers, tasks or a limit.
@@ -22,7 +28,8 @@ pub(super) async fn queues(
     Tenant(tenant): Tenant,
     query: Result<Query<QueuesQuery>, QueryRejection>,
 ) -> Result<Json<QueueList>> {
-    Ok(Json(gateway.queues.list(&tenant, query?.after()?).await?))
+    let (paging, after) = query?.pages()?;
+    Ok(Json(gateway.queues.list(&tenant, &paging, after).await?))
 }
 
 /// Sets or removes the limit of a queue.

@@ -3,12 +3,17 @@
 mod calls;
 mod limits;
 mod named;
+mod paged;
 mod pages;
 mod totals;
 
 use api::{
     Operation,
+    budgets::TenantBalance,
     error::{self, ApiError},
+    queues::{Queue, Worker},
+    tenants::TenantState,
+    tokens::TokenSummary,
 };
 use axum::{
     http::Method,
@@ -73,14 +78,18 @@ fn merge_lists(operation: Operation, lists: Vec<(&str, Value)>, target: &str) ->
         Operation::ListSchedules => named::merge_json(lists, "schedules", pages::limit(target)),
         Operation::ListMemory => named::merge_json(lists, "namespaces", pages::limit(target)),
         Operation::ListConversations => named::merge_json(lists, "conversations", pages::limit(target)),
-        Operation::ListWorkers => {
+        Operation::ListWorkers => paged::merge::<Worker>(lists, ("workers", target), |lists| {
             totals::with_missing_nodes(lists, |lists| totals::concatenate(lists, "workers"))
-        }
+        }),
         Operation::ListAlerts => totals::concatenate(lists, "alerts"),
-        Operation::ListBudgets => limits::budgets(lists),
-        Operation::GetTenant | Operation::ListTenants => limits::tenants(lists),
-        Operation::ListTokens => totals::tokens(lists),
-        Operation::ListQueues => totals::with_missing_nodes(lists, totals::queues),
+        Operation::ListBudgets => paged::merge::<TenantBalance>(lists, ("budgets", target), limits::budgets),
+        // It takes no query.
+        Operation::GetTenant => paged::merge::<TenantState>(lists, ("tenants", ""), limits::tenants),
+        Operation::ListTenants => paged::merge::<TenantState>(lists, ("tenants", target), limits::tenants),
+        Operation::ListTokens => paged::merge::<TokenSummary>(lists, ("tokens", target), totals::tokens),
+        Operation::ListQueues => paged::merge::<Queue>(lists, ("queues", target), |lists| {
+            totals::with_missing_nodes(lists, totals::queues)
+        }),
         _ => pages::merge_pages(lists.into_iter().map(|(_, page)| page).collect(), target),
     }
 }

@@ -15,13 +15,15 @@ use serde_json::{Value, json};
 /// Maximum number of items per page, as for the list of a single region.
 const LIMIT_MAX: usize = 500;
 
+/// A parameter in the query of a request.
+pub(super) fn parameter(target: &str, name: &str) -> Option<String> {
+    let url = Url::parse("http://router").and_then(|base| base.join(target)).ok()?;
+    url.query_pairs().find(|(given, _)| given == name).map(|(_, value)| value.into_owned())
+}
+
 /// The page size that a request asks for.
 pub(super) fn limit(target: &str) -> usize {
-    let url = Url::parse("http://router").and_then(|base| base.join(target));
-    let limit = url.ok().and_then(|url| {
-        let given = url.query_pairs().find(|(name, _)| name == "limit");
-        given.and_then(|(_, value)| value.parse().ok())
-    });
+    let limit = parameter(target, "limit").and_then(|limit| limit.parse().ok());
     limit.unwrap_or_else(api::sessions::default_limit).clamp(1, LIMIT_MAX)
 }
 

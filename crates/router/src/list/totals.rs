@@ -1,4 +1,4 @@
-//! Merges the lists that have no pages: workers, alerts and queues.
+//! Merges the items of the lists of workers, alerts, tokens and queues.
 
 use std::collections::BTreeMap;
 

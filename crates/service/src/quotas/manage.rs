@@ -6,6 +6,7 @@ use api::{
     ApiError, Result,
     budgets::TenantBalance,
     error,
+    paging::Paging,
     tenants::{COST, QuotaChanges, QuotaUse, TOKENS, TenantList, TenantState},
 };
 use consensus::Group;
@@ -34,7 +35,7 @@ impl Quotas {
     /// # Errors
     ///
     /// A shard cannot be read.
-    pub async fn list(&self, only: Option<&str>) -> Result<TenantList> {
+    pub async fn list(&self, only: Option<&str>, paging: &Paging) -> Result<TenantList> {
         let groups = self.shards.read_all().await?;
         let workers = self.connected_workers().await;
         self.look_for_rows();
@@ -45,10 +46,11 @@ impl Quotas {
             names.extend(views.iter().flat_map(untallied_tenants));
             names.extend(workers.iter().map(|worker| worker.tenant.clone()));
         }
+        let (names, next_cursor) = paging.select(names);
         let keys: Vec<Key> = names.iter().cloned().map(Key::Tally).chain([Key::TallyCursor]).collect();
         views.iter().for_each(|view| view.prefetch(&keys));
         let mut tenants = Vec::with_capacity(names.len());
-        for balance in self.budgets.read(&views, names)? {
+        for balance in self.budgets.read(&views, names.into_iter().collect())? {
             let tenant = balance.tenant.clone();
             let row = self.tenant(&tenant)?;
             let tally = self.complete_tally(groups.iter().copied().zip(&views), &tenant);
@@ -67,7 +69,7 @@ impl Quotas {
             tenants.push(TenantState { tenant, status, since, quotas, remaining, region: None });
         }
         views.iter().try_for_each(View::check).map_err(errors::storage)?;
-        Ok(TenantList { tenants, missing_regions: Vec::new() })
+        Ok(TenantList { tenants, next_cursor, missing_regions: Vec::new() })
     }
 
     /// For metrics: the limits that are compared with tallies, of the first tenants that have any.
