@@ -152,6 +152,9 @@ pub struct AuditPage {
     pub more: bool,
     /// On the last page: the latest of the entries that wait at this node to be chained.
     pub waiting: Vec<AuditEntry>,
+    /// Whether more than `limit` entries wait. The earlier ones are listed once they are chained.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub more_waiting: bool,
     /// Whether the node may lack rows, because it has no quorum or belongs to a standby.
     pub stale: bool,
 }
@@ -199,6 +202,9 @@ pub struct AuditVerdict {
     pub head: Option<String>,
     /// The first 100 findings.
     pub findings: Vec<AuditFinding>,
+    /// Whether there are further findings.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub more_findings: bool,
     /// Whether the node may lack rows, because it has no quorum or belongs to a standby.
     pub stale: bool,
 }

@@ -78,6 +78,9 @@ pub(super) async fn log(args: Log) -> anyhow::Result<ExitCode> {
         if page.stale && !was_stale {
             warn(STALE);
         }
+        if page.more_waiting && !follow {
+            warn("earlier entries wait as well, and are listed once they are chained");
+        }
         (query.after, was_stale) = (Some(page.next), page.stale);
         if !page.more {
             if !follow {
@@ -125,6 +128,9 @@ pub(super) async fn verify(remote: &Remote, head: Option<Anchor>) -> anyhow::Res
         json(&reply.json);
     } else {
         verdict.findings.iter().for_each(|finding| line(describe(finding)));
+        if verdict.more_findings {
+            line(format!("further findings follow these {}", verdict.findings.len()));
+        }
         let state = if verdict.intact { "intact" } else { "BROKEN" };
         let (node, head) = (text(&verdict.node), text(&verdict.head));
         line(format!("audit log of {node}: {state}, {} rows, head {head}", verdict.rows));

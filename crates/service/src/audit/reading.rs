@@ -44,7 +44,7 @@ impl Audit {
         }
         let stale = !self.catch_up().await;
         // Before the rows, so that an entry that is chained meanwhile is in one of both.
-        let mut waiting = self.spool.latest(limit, |entry| query.matches(entry));
+        let mut waiting = self.spool.latest(limit + 1, |entry| query.matches(entry));
         let view = self.group()?.view();
         // No entry is later than its row.
         let older = || query.since.map(|since| chain::last_where(&view, |row| row.at < since.0));
@@ -63,7 +63,11 @@ impl Audit {
         }
         waiting.retain(|entry| !more && !chain::is_chained(&view, entry));
         view.check().map_err(errors::storage)?;
-        Ok(AuditPage { entries, next, more, waiting, stale })
+        let more_waiting = waiting.len() > limit;
+        if more_waiting {
+            waiting.remove(0);
+        }
+        Ok(AuditPage { entries, next, more, waiting, more_waiting, stale })
     }
 
     /// Verifies all rows of this node's replica.
@@ -99,6 +103,7 @@ impl Audit {
             rows: verified.rows,
             head: (ends.last.seq > 0).then(|| Anchor(ends.last).to_string()),
             findings: verified.findings,
+            more_findings: verified.more_findings,
             stale,
         })
     }

@@ -94,6 +94,17 @@ fn changed_removed_and_added_rows_are_named_wherever_they_are() {
 }
 
 #[test]
+fn a_verdict_says_that_it_omits_findings() {
+    let mut tables = log(203);
+    for number in 1..=101 {
+        assert!(!verify(&tables, &keys(), None).more_findings);
+        tables.delete(&Key::Audit(2 * number));
+    }
+    let verified = verify(&tables, &keys(), None);
+    assert_eq!((verified.findings.len(), verified.more_findings), (100, true));
+}
+
+#[test]
 fn an_end_that_is_cut_off_together_with_the_head_is_named() {
     assert_named(&[(Unsealed, 4, 4)], |tables| {
         tables.delete(&Key::Audit(5));

@@ -16,6 +16,7 @@ pub(super) struct Verified {
     pub(super) rows: u64,
     pub(super) ends: Ends,
     pub(super) findings: Vec<AuditFinding>,
+    pub(super) more_findings: bool,
 }
 
 #[derive(Default)]
@@ -96,6 +97,7 @@ pub(super) fn verify(tables: &impl Read, keys: &Keys, anchor: Option<AuditLink>)
     }
     let Findings(mut findings) = findings;
     findings.sort_by_key(|found| found.from);
+    let more_findings = findings.len() > FINDINGS_MAX;
     findings.truncate(FINDINGS_MAX);
-    Verified { rows: count, ends, findings }
+    Verified { rows: count, ends, findings, more_findings }
 }
