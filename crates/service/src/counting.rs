@@ -36,9 +36,14 @@ impl Counting {
         counting
     }
 
+    /// Lets a millisecond pass.
+    pub(crate) fn tick(&mut self) {
+        self.now = self.now.plus_millis(1);
+    }
+
     /// Applies a command a millisecond after the one before.
     pub(crate) fn apply(&mut self, command: Command) {
-        self.now = self.now.plus_millis(1);
+        self.tick();
         let outcome = machine::apply(&mut self.tables, &Input { now: self.now, command }).outcome;
         assert!(!matches!(outcome, Outcome::Refused(_)), "{outcome:?}");
     }

@@ -129,7 +129,7 @@ struct Walk<R> {
     /// The next sort key to consider; `None` at the end.
     next: Option<Place>,
     end: Key,
-    /// The last sort key that was considered.
+    /// The sort key up to which all entries were considered.
     reached: Option<Place>,
     /// Number of entries to scan in the next turn.
     batch: usize,
@@ -150,7 +150,22 @@ impl Search<'_> {
             let walk = self.begin(group.latest(), !group.is_hosted(), group.has_copies());
             Rows::check(&walk.view).map(|()| walk)
         };
-        let mut walks = groups.iter().map(begin).collect::<Result<Vec<_>>>()?;
+        self.merge(groups.iter().map(begin).collect::<Result<Vec<_>>>()?, deadline)
+    }
+
+    /// Advances the walks until they have a page together.
+    fn merge<R: Rows>(
+        &self,
+        mut walks: Vec<Walk<R>>,
+        deadline: Instant,
+    ) -> Result<(SessionPage, Vec<Dependency>)> {
+        // What a shard reads beyond the page is read again for the next one. Only a round trip costs more than that.
+        let share = self.limit / walks.len().max(1) + 2;
+        for walk in walks.iter_mut().filter(|walk| !walk.is_remote) {
+            walk.batch = share;
+            self.skip_to_first(walk);
+            Rows::check(&walk.view)?;
+        }
         let mut considered = 0;
         // A page can only reach as far as the walk that is furthest behind.
         while let Some(last) = (0..walks.len())
@@ -210,6 +225,17 @@ impl Search<'_> {
             found: Vec::new(),
             geo: Vec::new(),
         }
+    }
+
+    /// Moves a new walk up to its first entry, so that it gets no turn if the page ends before that.
+    fn skip_to_first(&self, walk: &mut Walk<impl Rows>) {
+        let Some(from) = walk.next else { return };
+        walk.next = match walk.view.scan(&self.key(from), &walk.end, 1).pop() {
+            Some((Key::ByTenant(_, age, id), _)) => Some((age, id)),
+            _ => None,
+        };
+        let Some(first @ (age, _)) = walk.next else { return };
+        walk.reached = Some((age, SessionId::default())).filter(|before| (from..first).contains(before));
     }
 
     /// Takes a turn in one shard, and returns how many sessions it has considered.
@@ -358,6 +384,42 @@ mod tests {
         let among_few = search(&tables);
         tables.start("t", 1_000..4_000);
         assert_eq!((search(&tables), among_few.0), (among_few, 21));
+    }
+
+    #[test]
+    fn a_list_reads_rows_in_proportion_to_its_length_however_the_shards_share_it() {
+        const SHARDS: u128 = 12;
+        const EACH: u128 = 200;
+        let filter = Filter::new(&serde_json::from_value(json!({})).unwrap()).unwrap();
+        let (sketch, now) = (filter.sketch(), Timestamp(0));
+        // The shards start their sessions at the same times, or one shard after the other.
+        for lag in [0, EACH] {
+            let fill = |shard: u128| {
+                let mut tables = Counting::new();
+                for _ in 0..shard * lag {
+                    tables.tick();
+                }
+                tables.start("t", shard * EACH..(shard + 1) * EACH);
+                tables
+            };
+            let shards: Vec<Counting> = (0..SHARDS).map(fill).collect();
+            let mut search =
+                Search { tenant: "t", filter: &filter, sketch, geo: sketch, limit: 50, after: None, now };
+            let mut listed = Vec::new();
+            loop {
+                let walks = shards.iter().map(|tables| search.begin(tables, false, false)).collect();
+                let (page, _) = search.merge(walks, Instant::now()).unwrap();
+                assert_eq!(page.sessions.len(), search.limit);
+                listed.extend(page.sessions.iter().map(|session| session.id.0));
+                let Some(cursor) = page.next_cursor else { break };
+                search.after = Some(parse_cursor(&cursor).unwrap());
+            }
+            listed.sort_unstable();
+            assert_eq!(listed, (0..SHARDS * EACH).map(crate::counting::id).collect::<Vec<_>>());
+            // A session takes two rows: its entry of the index, and its own.
+            let reads: usize = shards.iter().map(Counting::take_reads).sum();
+            assert!(reads <= 4 * listed.len(), "{reads} rows with a lag of {lag} ms");
+        }
     }
 
     #[test]
