@@ -13,7 +13,7 @@ import sys
 import time
 from collections.abc import Iterable, Sequence
 from contextlib import ExitStack, closing, suppress
-from functools import cached_property
+from functools import cached_property, partial
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
@@ -24,6 +24,8 @@ HERE = Path(__file__).resolve().parent
 WAIT_MS = 1000 * LIMIT
 BATCH = 500
 REFUSAL_PAUSE = 0.05
+QUIET_SECONDS, QUIET_MS_MAX = 0.005, 1
+"""A node is quiet once it uses less processor time than this in such a period."""
 _LIBC = ctypes.CDLL(None)
 
 
@@ -61,8 +63,15 @@ class Deployment:
         self._spawn("vendor", [sys.executable, HERE / "vendor.py", vendor]).until_answers(self._vendor)
         config = f'[node]\nregion = 1\n[roles]\ndefault = ["v/m"]\n[providers.v]\nbase_url = "{self._vendor}/"\n'
         config += 'wire = "openai"\n' + is_tls * '[tls]\ncert = "node.pem"\nkey = "node.key"\nca = "ca.pem"\n'
-        addresses = ["--http", http, "--grpc", grpc, "--peer", free_address()]
-        self._serve("node", config, ["--found", "--data-dir", "data", *addresses], self.url)
+        arguments = ["--found", "--data-dir", "data", "--http", http, "--grpc", grpc, "--peer", free_address()]
+        self._start_node = partial(self._serve, "node", config, arguments, self.url)
+        self._node = self._start_node()
+
+    def restart(self) -> None:
+        """Stops the node in order, and starts it again."""
+        self.servers.remove(self._node.pid)
+        self._node.stop()
+        self._node = self._start_node()
 
     def _certify(self) -> Path:
         new = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc -days 1"
@@ -84,7 +93,7 @@ class Deployment:
         self.stack.callback(process.kill)
         return process
 
-    def _serve(self, role: str, config: str, arguments: list[str], url: str) -> None:
+    def _serve(self, role: str, config: str, arguments: list[str], url: str) -> Process:
         (self.directory / f"{role}.toml").write_text(config)
         process = self._spawn(role, [self.program, role, "--until-stdin-closes", f"--config={role}.toml", *arguments])
         self.servers.append(process.pid)
@@ -98,6 +107,7 @@ class Deployment:
             wait_until(f"the {role}", answers)
         except TimeoutError as error:
             raise RuntimeError(process.log.read_text()[-4000:]) from error
+        return process
 
     @cached_property
     def router(self) -> str:
@@ -114,6 +124,16 @@ class Deployment:
 
     def server_ms(self) -> float:
         return sum(map(family_ms, self.servers))
+
+    def server_ms_when_quiet(self) -> float:
+        """Waits for what the node does after it has answered, such as writing and compacting."""
+        used, until = self.server_ms(), time.monotonic() + LIMIT
+        while time.monotonic() < until:
+            time.sleep(QUIET_SECONDS)
+            before, used = used, self.server_ms()
+            if used - before < QUIET_MS_MAX:
+                break
+        return used
 
     def client_ms(self) -> float:
         """Includes this process, and the commands that it has waited for."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import secrets
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from functools import cache
 from typing import Any, NamedTuple
 
 from deployment import WAIT_MS, Deployment
@@ -22,7 +23,7 @@ class Job(NamedTuple):
     name: str
     through: Sequence[str]
     work: Callable[[Interface, Any], object]
-    """What is timed. It gets the result of `make`."""
+    """What is timed. Each run gets a result of `make`."""
     make: Callable[[Deployment, int], Any] = lambda deployment, size: size
 
 
@@ -31,12 +32,16 @@ class Group(NamedTuple):
     """The smaller one."""
     jobs: Sequence[Job]
     fill: Callable[[Deployment, range], object] | None = None
-    """Stores the things with these numbers."""
+    """Stores the things with these numbers. Each size then has a node of its own."""
     has_workers: bool = False
 
-    def prepare(self, deployment: Deployment) -> None:
+    def prepare(self, deployment: Deployment, size: int) -> None:
         for name, steps in WORKFLOWS.items():
             apply(deployment, name, steps, **({"conversation": {"name": "{{ input.text }}"}} if name == "chat" else {}))
+        if self.fill:
+            self.fill(deployment, range(size))
+            # A node keeps the last rows that it has written in memory, which would be all of the smaller size.
+            deployment.restart()
         if self.has_workers:
             deployment.start_workers()
 
@@ -88,11 +93,17 @@ WORKFLOWS: dict[str, list[Step]] = {
 
 def words(length: int) -> str:
     """A text of about that many bytes, of words that rarely repeat."""
-    return " ".join(secrets.token_hex(4) for _ in range(length // 9 + 1))
+    return secrets.token_bytes(4 * (length // 9 + 1)).hex(" ", 4)
 
 
 def items(length: int = 1) -> Callable[[int], Input]:
     return lambda count: {"items": [words(length) for _ in range(count)]}
+
+
+def objects(ten_thousands: int) -> Input:
+    # All numbers have as many digits, or the larger job would have more than ten times the bytes.
+    first = 100_000 + secrets.randbelow(800_000)
+    return {"items": [{"n": first + n} for n in range(ten_thousands * 10_000)]}
 
 
 def session(name: str, workflow: str, input: Callable[[int], Input], through: Sequence[str] = HTTP) -> Job:
@@ -109,9 +120,10 @@ def listing(kind: str, through: Sequence[str]) -> Job:
     return Job(f"list of {kind}", through, lambda client, size: expect((n := client.count(kind)) >= size, n))
 
 
-def afterwards(name: str, workflow: str, input: Callable[[int], Input]) -> list[Job]:
+def afterwards(size: int, name: str, workflow: str, input: Callable[[int], Input]) -> Group:
     """What people do with a session that has ended."""
 
+    @cache
     def ended(deployment: Deployment, size: int) -> object:
         body = {"workflow": workflow, "input": input(size)}
         started = deployment.call("POST", f"/v1/sessions?wait_ms={WAIT_MS}", body)
@@ -120,7 +132,8 @@ def afterwards(name: str, workflow: str, input: Callable[[int], Input]) -> list[
 
     lines = {"read": "GET /v1/sessions/ID", "fork": "POST /v1/sessions/ID/fork", "export": "export ID"}
     lines |= {command: f"sessions {command} ID" for command in ("events", "profile", "calls", "stream")}
-    return [request(f"{name}: {what}", line, ended) for what, line in lines.items()]
+    jobs = [request(f"{name}: {what}", line, ended) for what, line in lines.items()]
+    return Group(size, jobs, lambda deployment, numbers: ended(deployment, len(numbers)))
 
 
 def one_more(among: str) -> list[Job]:
@@ -159,6 +172,7 @@ def handler(name: str, kind: str, queue: str) -> Job:
     return session(f"{name} of a {queue} handler", queue, lambda count: {"prompt": kind, "count": count}, ("HTTP",))
 
 
+@cache
 def chain(deployment: Deployment, length: int) -> str:
     steps = [{"id": f"s{n}", "value": f"steps.s{n - 1}.output" if n else "1"} for n in range(length)]
     apply(deployment, f"chain-{length}", steps)
@@ -191,16 +205,13 @@ def store_schedules(deployment: Deployment, numbers: range) -> None:
 
 GROUPS = [
     Group(
-        10,
-        [
-            session("agent turns of 4 KiB", "turns", turns, ALL),
-            *afterwards("agent turns", "turns", turns),
-            Job("followers of a stream", HTTP, follow_together),
-        ],
+        10, [session("agent turns of 4 KiB", "turns", turns, ALL), Job("followers of a stream", HTTP, follow_together)]
     ),
+    afterwards(10, "agent turns", "turns", turns),
     Group(20, [Job("messages of a conversation", ALL, converse)]),
     Group(200, [Job("tokens", (*NATIVE, "OpenAI"), lambda client, n: client.follow("ask", {"prompt": f"tokens={n}"}))]),
-    Group(1000, [session("map items", "copies", items(), ALL), *afterwards("map items", "copies", items())]),
+    Group(1000, [session("map items", "copies", items(), ALL)]),
+    afterwards(1000, "map items", "copies", items()),
     Group(
         100,
         [
@@ -233,9 +244,7 @@ GROUPS = [
         [
             # The result of an MCP tool has at most 8 MiB.
             session("text in and out, in 768 KiB", "echo", lambda size: {"items": words(size * 768 << 10)}, ALL),
-            session(
-                "10,000s of objects in", "plain", lambda size: {"items": [{"n": n} for n in range(size * 10_000)]}, ALL
-            ),
+            session("10,000s of objects in", "plain", objects, ALL),
         ],
     ),
     Group(

@@ -94,6 +94,11 @@ class Process:
             self.kill()
             raise
 
+    def stop(self) -> None:
+        """Sends the program SIGTERM, and waits for its end."""
+        self._process.terminate()
+        self._process.wait(LIMIT)
+
     def kill(self) -> None:
         """Ends the program and its children with SIGKILL."""
         if self._process.returncode is None:
