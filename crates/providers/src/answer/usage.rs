@@ -114,7 +114,7 @@ pub(super) fn is_cut(request: &Request, usage: &Usage, cutting: Cutting) -> bool
     if cutting == Cutting::Never || bytes as u64 <= tokens_read {
         return false;
     }
-    let least = offload(bytes, || request.texts().map(tokens_min).sum::<usize>()) as u64;
+    let least = offload(bytes, || counted_unless_within(request, tokens_read)).unwrap_or(0);
     let fills = |context_min: u64| {
         tokens_read >= context_min - 1 && (tokens_read - 3..=tokens_read + 1).any(u64::is_power_of_two)
     };
@@ -129,6 +129,38 @@ pub(super) fn is_cut(request: &Request, usage: &Usage, cutting: Cutting) -> bool
         Cutting::Forbidden => is_below || fills(2_048) && bytes as u64 > 5 * tokens_read,
         Cutting::Known => is_below || fills(SMALLEST_CONTEXT) && estimate(bytes) > tokens_read,
     }
+}
+
+/// The sum of [`tokens_min`] over a request's texts; `None` if a quick look shows that it is at most `tokens`.
+///
+/// Every turn has the whole conversation, so the exact count would decode all its characters again each time.
+fn counted_unless_within(request: &Request, tokens: u64) -> Option<u64> {
+    let sum = |count: fn(&str) -> usize| request.texts().map(count).sum::<usize>() as u64;
+    (sum(tokens_min_bound) > tokens).then(|| sum(tokens_min))
+}
+
+/// At least [`tokens_min`], and close to it for most texts: one for each place where a word may begin, and one for each
+/// block of eight bytes without a space. It has no branch for a byte, so that many are compared at once.
+fn tokens_min_bound(text: &str) -> usize {
+    /// So few bytes that a count of them fits into one.
+    const RUN_BYTES: usize = 128;
+    const ONES: u64 = u64::from_ne_bytes([1; 8]);
+    let bytes = text.as_bytes();
+    let Some((_, following)) = bytes.split_first() else { return 0 };
+    let is_space = |byte: u8| (byte == b' ') | (byte.wrapping_sub(b'\t') < 5);
+    // All whitespace beyond ASCII begins with 0xC2, or with 0xE1 to 0xE3.
+    let may_be_space = |byte: u8| (byte == 0xC2) | (byte.wrapping_sub(0xE1) < 3);
+    let gaps = bytes.chunks(RUN_BYTES).zip(following.chunks(RUN_BYTES)).map(|(run, following)| {
+        let pairs = run.iter().zip(following);
+        let gaps = pairs.map(|(&byte, &next)| (is_space(byte) & !is_space(next)) | may_be_space(byte));
+        usize::from(gaps.map(u8::from).fold(0_u8, u8::wrapping_add))
+    });
+    let blocks = bytes.as_chunks::<8>().0.iter().filter(|block| {
+        // Spaces become zeros, and subtracting one sets a new top bit only if a byte is zero.
+        let block = u64::from_ne_bytes(**block) ^ u64::from_ne_bytes([b' '; 8]);
+        (block.wrapping_sub(ONES) & !block & (ONES << 7)) == 0
+    });
+    1 + gaps.sum::<usize>() + blocks.count()
 }
 
 /// The least number of tokens of a text: one for each word, or for every eight characters of a long one, because some
@@ -165,6 +197,7 @@ fn count(value: &Value) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
+    use proptest::{collection::vec, prelude::*};
     use serde_json::json;
 
     use super::*;
@@ -222,6 +255,38 @@ mod tests {
         }
         let beside_the_cache = Usage { tokens_in: 5_000, cached: 4_500, ..Usage::default() };
         assert!(!is_cut(&words(9_000), &beside_the_cache, Cutting::Unknown));
+    }
+
+    #[test]
+    fn the_words_of_a_prompt_with_a_usual_count_are_not_counted() {
+        for line in [
+            "The tenant pays for the repairs that the inspection has found. ",
+            "        let total = prices.iter().sum();\n",
+            "Арендатор оплачивает ремонт. ",
+            "租户支付修理费用",
+        ] {
+            let request = Request { prompt: line.repeat(1_000), ..Request::default() };
+            let least = tokens_min(&request.prompt) as u64;
+            assert_eq!(counted_unless_within(&request, estimate(request.prompt.len())), None, "{line}");
+            assert_eq!(counted_unless_within(&request, least - 1), Some(least), "{line}");
+        }
+    }
+
+    #[test]
+    fn the_bound_knows_all_whitespace() {
+        for space in ('\0'..=char::MAX).filter(|character| character.is_whitespace()) {
+            assert!(tokens_min_bound(&format!("a{space}").repeat(300)) >= 300, "{space:?}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn the_bound_is_never_below_the_count(
+            words in vec(r"[a-zé租の]{0,40}[ \t\n\x0B\x{A0}\x{2003}\x{3000}]{0,2}", 0..20),
+        ) {
+            let text = words.concat();
+            prop_assert!(tokens_min_bound(&text) >= tokens_min(&text));
+        }
     }
 
     #[test]
