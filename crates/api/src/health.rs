@@ -11,6 +11,9 @@ use crate::{
     standby::{ClusterRole, CopyState},
 };
 
+/// How the reason begins with which a process that is short of files refuses a new connection.
+pub const LACK_OF_FILES: &str = "too many open files";
+
 /// Checks that the process responds.
 pub const HEALTH: Endpoint<(), (), Health> = Endpoint::new(Operation::GetHealth, |doc| {
     doc.summary("Check that the process responds");

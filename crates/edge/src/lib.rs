@@ -16,6 +16,7 @@ pub mod origin;
 pub mod problem;
 mod proxies;
 pub mod responses;
+mod shortage;
 pub mod tunnel;
 pub mod upload;
 

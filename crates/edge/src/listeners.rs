@@ -10,7 +10,10 @@ use std::{
 use tls::{Incoming, ListenerKind, Sockets, Tls};
 use tokio::{net::TcpListener, sync::watch, task::JoinHandle, time::Instant};
 
-use crate::accept::{self, Gate};
+use crate::{
+    accept::{self, Gate},
+    shortage,
+};
 
 /// How long a port may stay in use. If a node is killed while it starts a child process, the child holds the node's
 /// ports and the lock of its data directory until it completes `exec`. The node may have been restarted by then.
@@ -64,12 +67,13 @@ pub fn serve_http(
     routes: axum::Router,
     stopping: watch::Receiver<bool>,
 ) -> io::Result<JoinHandle<()>> {
-    let listener = TcpListener::from_std(listener)?;
+    let sockets = Sockets::new(TcpListener::from_std(listener)?, ListenerKind::Clients)
+        .refusing_with(shortage::refuse, tls.clone());
     if let Some(tls) = tls {
-        let incoming = Incoming::new(listener, tls, ListenerKind::Clients)?;
+        let incoming = Incoming::from_sockets(sockets, tls)?;
         return Ok(tokio::spawn(accept::serve(incoming, gate, routes, stopping)));
     }
-    Ok(tokio::spawn(accept::serve(Sockets::new(listener, ListenerKind::Clients), gate, routes, stopping)))
+    Ok(tokio::spawn(accept::serve(sockets, gate, routes, stopping)))
 }
 
 #[cfg(test)]

@@ -34,9 +34,18 @@ impl Incoming {
     ///
     /// The listener has no address.
     pub fn new(listener: TcpListener, tls: Tls, kind: ListenerKind) -> io::Result<Self> {
-        let address = listener.local_addr()?;
+        Self::from_sockets(Sockets::new(listener, kind), tls)
+    }
+
+    /// Like [`Incoming::new`], for a listener that is wrapped already.
+    ///
+    /// # Errors
+    ///
+    /// The listener has no address.
+    pub fn from_sockets(sockets: Sockets, tls: Tls) -> io::Result<Self> {
+        let address = sockets.local_addr()?;
         let (sender, streams) = mpsc::channel(QUEUE_LEN);
-        let task = tokio::spawn(accept(listener, tls, kind, sender)).abort_handle();
+        let task = tokio::spawn(accept(sockets, tls, sender)).abort_handle();
         Ok(Self { address, streams, task })
     }
 
@@ -84,13 +93,8 @@ impl Listener for Incoming {
     }
 }
 
-async fn accept(
-    listener: TcpListener,
-    tls: Tls,
-    kind: ListenerKind,
-    sender: mpsc::Sender<(Connection, SocketAddr)>,
-) {
-    let (mut sockets, permits) = (Sockets::new(listener, kind), Arc::new(Semaphore::new(HANDSHAKES_MAX)));
+async fn accept(mut sockets: Sockets, tls: Tls, sender: mpsc::Sender<(Connection, SocketAddr)>) {
+    let (kind, permits) = (sockets.kind, Arc::new(Semaphore::new(HANDSHAKES_MAX)));
     loop {
         let Ok(permit) = Arc::clone(&permits).acquire_owned().await else { return };
         let (stream, from) = sockets.accept().await;

@@ -8,7 +8,8 @@
 //! - **Invariant:** certificates that fail to load never replace those in use.
 //! - **Invariant:** a peer must present a certificate that the authority signed for the name of a node
 //!   (`names.rs`).
-//! - **Invariant:** incoming connections leave a twelfth of the limit of open files, and those of clients a sixth.
+//! - **Invariant:** incoming connections leave a twelfth of the limit of open files, and those of clients a sixth,
+//!   apart from the few that are being told so (`shedding.rs`).
 //! - TLS 1.3 and 1.2, with aws-lc-rs as the only crypto provider.
 //! - **Not here:** authorization.
 
@@ -19,6 +20,7 @@ mod dev;
 mod incoming;
 mod material;
 mod names;
+mod shedding;
 mod sockets;
 
 use std::{
@@ -35,6 +37,7 @@ pub use dev::{DevCertificates, add_dev_hosts, dev_certificates};
 pub use incoming::Incoming;
 pub use material::{Expiry, Material};
 pub use names::Peers;
+pub use shedding::{Duplex, Refuse};
 pub use sockets::{ListenerKind, Sockets};
 use tokio::sync::watch;
 use tokio_rustls::rustls::pki_types::{CertificateDer, pem::PemObject as _};

@@ -1,14 +1,21 @@
 //! Accepts TCP connections, with or without TLS, as long as they leave the process files for its own work.
 
-use std::{io, net::SocketAddr, os::fd::AsRawFd as _, time::Duration};
+use std::{
+    io,
+    net::SocketAddr,
+    os::fd::{AsFd as _, AsRawFd as _, OwnedFd},
+    time::Duration,
+};
 
 use axum::serve::Listener;
-use futures_util::{Stream, stream};
+use futures_util::{FutureExt as _, Stream, stream};
 use rustix::process::{Resource, getrlimit};
 use tokio::{
     net::{TcpListener, TcpStream},
     time::{Instant, sleep},
 };
+
+use crate::{Refuse, Tls, shedding::Shedding};
 
 /// Pause after an accept has failed for a lack of files or memory.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -38,24 +45,51 @@ impl ListenerKind {
     }
 }
 
-/// A TCP listener for axum and tonic. It closes a new connection at once if files are short.
+/// A TCP listener for axum and tonic. It refuses a new connection if files are short.
 #[derive(Debug)]
 pub struct Sockets {
     listener: TcpListener,
-    kind: ListenerKind,
+    pub(crate) kind: ListenerKind,
     logged: Option<Instant>,
+    /// Without it, a refused connection is closed at once.
+    shedding: Option<Shedding>,
+    /// A descriptor that is given up to accept a connection when the process has no other.
+    reserve: Option<OwnedFd>,
 }
 
 impl Sockets {
     /// Wraps a listener.
     #[must_use]
     pub fn new(listener: TcpListener, kind: ListenerKind) -> Self {
-        Self { listener, kind, logged: None }
+        Self { listener, kind, logged: None, shedding: None, reserve: None }
+    }
+
+    /// Tells refused clients the reason, after a handshake if there are certificates.
+    #[must_use]
+    pub fn refusing_with(self, refuse: Refuse, tls: Option<Tls>) -> Self {
+        Self { shedding: Some(Shedding::new(refuse, tls)), ..self }
     }
 
     /// Turns the listener into a stream of connections, for tonic.
     pub fn into_stream(self) -> impl Stream<Item = io::Result<TcpStream>> + Send + 'static {
         stream::unfold(self, |mut sockets| async move { Some((Ok(sockets.accept().await.0), sockets)) })
+    }
+
+    /// Takes a descriptor into reserve if one is wanted. Returns false if there is none.
+    fn restock(&mut self) -> bool {
+        if self.shedding.is_some() && self.reserve.is_none() {
+            self.reserve = self.listener.as_fd().try_clone_to_owned().ok();
+            return self.reserve.is_some();
+        }
+        true
+    }
+
+    /// Accepts a waiting connection in place of the reserve. It does not wait, or other work would take the descriptor.
+    fn accept_with_reserve(&mut self) -> Option<(TcpStream, SocketAddr)> {
+        drop(self.reserve.take()?);
+        let accepted = self.listener.accept().now_or_never().and_then(Result::ok);
+        self.restock();
+        accepted
     }
 
     fn warn(&mut self, reason: &str) {
@@ -72,23 +106,30 @@ impl Listener for Sockets {
 
     async fn accept(&mut self) -> (Self::Io, Self::Addr) {
         loop {
+            self.restock();
             let (stream, from) = match self.listener.accept().await {
                 Ok(accepted) => accepted,
                 Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => continue,
                 Err(error) => {
                     self.warn(&error.to_string());
-                    sleep(RETRY_PAUSE).await;
-                    continue;
+                    let Some(accepted) = self.accept_with_reserve() else {
+                        sleep(RETRY_PAUSE).await;
+                        continue;
+                    };
+                    accepted
                 }
             };
             // Read every time, because the limit of a running process can be changed.
             let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-            if self.kind.admits(stream.as_raw_fd().unsigned_abs().into(), limit) {
+            if self.restock() && self.kind.admits(stream.as_raw_fd().unsigned_abs().into(), limit) {
                 // Otherwise, a small response waits 40 ms to fill a packet. A closed stream fails on its first read.
                 let _ = stream.set_nodelay(true);
                 return (stream, from);
             }
             self.warn(&format!("the rest of the limit of {limit} open files is kept for storage and calls"));
+            if let Some(shedding) = &mut self.shedding {
+                shedding.shed(stream, limit).await;
+            }
         }
     }
 

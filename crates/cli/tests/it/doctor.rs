@@ -296,7 +296,7 @@ async fn the_doctor_names_the_limits_that_a_node_has_reached_and_alerts_link_to_
     let symptoms = [
         ("limit of", Failed, "5 of 5"),
         ("data modes", Warning, "can read"),
-        ("open files", Warning, "of 1024"),
+        ("open files", Warning, "of 1024; a limit below 4096"),
     ];
     doctor.names(&symptoms).await;
 

@@ -2,12 +2,13 @@
 
 use std::{fs, net::SocketAddr, time::Duration};
 
+use api::health::LACK_OF_FILES;
 use chaos::api::Api;
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
 use serde_json::json;
 use tempfile::TempDir;
 use testkit::{NodeProcess, free_address, wait_until};
-use tokio::{io::AsyncReadExt as _, net::TcpStream};
+use tokio::{io::AsyncReadExt as _, net::TcpStream, process::Command};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -64,6 +65,27 @@ impl Setup {
         self.until_completed(&self.session).await;
     }
 
+    /// Opens idle connections, of which the node keeps what it can.
+    async fn crowd(&self, crowd: &mut Vec<TcpStream>, count: usize) {
+        for _ in 0..count {
+            crowd.push(TcpStream::connect(self.ports[0]).await.unwrap());
+        }
+    }
+
+    /// Waits until a new connection gets this response. Whenever the node has closed files, the crowd takes them.
+    async fn until_told(&self, crowd: &mut Vec<TcpStream>, path: &str, status: u16, text: &str) {
+        let told = wait_until(path, TIMEOUT, async || {
+            let request = reqwest::Client::new().get(format!("{}{path}", self.node.url()));
+            let response = request.timeout(TIMEOUT).send().await.ok()?;
+            if response.status() != status {
+                self.crowd(crowd, 5).await;
+                return None;
+            }
+            response.text().await.ok()?.to_lowercase().find(text)
+        });
+        told.await.unwrap_or_else(|error| panic!("{error}\n{}", self.node.log_tail()));
+    }
+
     fn starts(&self) -> String {
         fs::read_to_string(self.temp.path().join("data/starts")).unwrap()
     }
@@ -84,6 +106,30 @@ async fn idle_connections_leave_files_for_the_storage() {
     }
     let open = fs::read_dir(format!("/proc/{}/fd", setup.node.pid())).unwrap().count();
     assert!(open < 290, "{open} files are open");
+    setup.until_recovered().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn new_connections_and_the_doctor_are_told_of_a_lack_of_files() {
+    let (setup, mut crowd) = (Setup::start().await, Vec::new());
+    setup.limit_files(300);
+    setup.crowd(&mut crowd, 300).await;
+    setup.until_told(&mut crowd, "/health/ready", 503, LACK_OF_FILES).await;
+    setup.until_told(&mut crowd, "/v1/sessions", 503, LACK_OF_FILES).await;
+    setup.until_told(&mut crowd, "/health/live", 200, "alive").await;
+    let named = wait_until("the doctor to name the lack", TIMEOUT, async || {
+        setup.crowd(&mut crowd, 20).await;
+        let mut doctor = Command::new(env!("CARGO_BIN_EXE_orchestra"));
+        let output = doctor.args(["doctor", "--output", "json", "--url", &setup.node.url()]).output().await;
+        String::from_utf8_lossy(&output.unwrap().stdout).find(LACK_OF_FILES)
+    });
+    named.await.unwrap();
+
+    // Now no descriptor is left but the listener's reserve.
+    setup.limit_files(200);
+    setup.until_told(&mut crowd, "/health/ready", 503, LACK_OF_FILES).await;
+    drop(crowd);
+    setup.limit_files(1_024);
     setup.until_recovered().await;
 }
 

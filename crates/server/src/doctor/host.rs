@@ -150,7 +150,10 @@ pub(super) fn check_limits(gateway: &Gateway) -> Vec<Finding> {
 }
 
 fn check_open_files(open: u64, limit: u64) -> Finding {
-    let detail = format!("{open} of {limit}");
+    let mut detail = format!("{open} of {limit}");
+    if limit < OPEN_FILES_MIN {
+        detail = format!("{detail}; a limit below {OPEN_FILES_MIN} is too low for a few hundred clients");
+    }
     if host::share(open, limit) > SHARE_WARNING || limit < OPEN_FILES_MIN {
         Finding::warning(
             "open files",

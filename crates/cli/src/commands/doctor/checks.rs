@@ -7,6 +7,7 @@ use api::{
     cluster::ClusterStatus,
     doctor::{DIAGNOSE, Diagnose, ExaminedNode, Finding, FindingStatus},
     error::FORBIDDEN,
+    health::LACK_OF_FILES,
     sla::AlertList,
 };
 use serde::Serialize;
@@ -39,13 +40,20 @@ pub(super) async fn run(client: &Client, options: &Options) -> Report {
     // The first request finds a node that responds, among several in --url.
     let ready = ready.send().await;
     let is_reached = ready.as_ref().err().is_none_or(|error| error.is::<Problem>());
+    if let Some(error) = ready.as_ref().err().filter(|error| error.to_string().contains(LACK_OF_FILES)) {
+        let remedy = "close idle clients, or raise the hard limit (LimitNOFILE in systemd) and restart";
+        checks.push(Finding::failed("open files", format!("not ready: {error:#}"), remedy));
+        checks.push(Finding::skipped("cluster", "not checked, because the node refuses connections"));
+        return Report::new(checks, Vec::new());
+    }
     checks.push(match ready {
         Ok(response) => Finding::ok("node", response.body.status),
         Err(error) if is_reached => {
             Finding::failed("node", format!("not ready: {error:#}"), "GET /health/ready says why")
         }
         Err(error) => {
-            Finding::failed("node", format!("{error:#}"), "start the node, or name another one in --url")
+            let remedy = "start the node, or name another one in --url; if it runs, read its log";
+            Finding::failed("node", format!("{error:#}"), remedy)
         }
     });
     if !is_reached {
