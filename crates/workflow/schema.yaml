@@ -914,9 +914,9 @@ definitions:
       A step is given only the paths that it names, so a map costs the same for each item however large its input is.
       That holds for fields, `has(…)`, `size(…)`, a template's `length`, `in` an object, and lookups such as
       `input.items[index + 1]`. Their keys may use paths, sizes, arithmetic, conditions, joined texts, `int`, `string`,
-      `lower`, `upper`, `trim`, and the variables of macros, loops and `set`. Any other use, such as a slice, reads the
-      enclosing value. An expression with nested macros, and one that fails, reads the whole of each variable that
-      it names.
+      and the variables of macros; in a template also `lower`, `upper`, `trim`, and the variables of loops and `set`.
+      Any other use, such as a slice, reads the enclosing value. An expression with nested macros, and one that fails,
+      reads the whole of each variable that it names.
 
       A `value` step that is just `input`, `item`, `last` or `steps.ID.output` passes the stored value on without
       reading it. Other plain paths, and templates of text and plain paths, only copy. Everything else runs in a

@@ -112,7 +112,7 @@ async fn the_deepest_expressions_and_templates_are_evaluated() {
     let links = workflow::evaluate::TEMPLATE_DEPTH_MAX - 10;
     let texts = [
         ("value", chain("index", "+1", "", 997), json!(997)),
-        ("value", chain(&"(".repeat(95), "1+", &chain("index", ")", "", 95), 900), json!(900)),
+        ("value", chain(&"(".repeat(96), "1+", &chain("index", ")", "", 96), 900), json!(900)),
         ("value", chain("has(input", ".a", ") || true", 990), json!(true)),
         ("value", chain("size([index]", ".map(a,[[[[[[[[a]]]]]]]])", ")", 75), json!(1)),
         ("template", chain("={{ index", " + 1", " }}", links), json!(format!("={links}"))),

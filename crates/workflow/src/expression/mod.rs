@@ -25,6 +25,8 @@ use crate::{
 
 /// Maximum length of an expression, in characters.
 const EXPRESSION_LEN_MAX: u16 = 2_000;
+/// Maximum levels of brackets and conditions.
+const NESTING_MAX: u16 = 96;
 /// How the library's errors about the depth of an expression begin.
 const TOO_DEEP: &str = "Recursion limit of";
 
@@ -70,11 +72,11 @@ impl Expression {
         }
         // The library has one limit for nesting and for chains such as `a + b + c`. A link of a chain takes little
         // stack, so those may be as long as the text.
-        let parsed =
-            LIBRARY.parser().parse(text).or_else(|errors| match errors.errors.iter().all(is_long_chain) {
-                true => LIBRARY.parser().max_recursion_depth(EXPRESSION_LEN_MAX).parse(text),
-                false => Err(errors),
-            });
+        let parse = |depth: u16| LIBRARY.parser().max_recursion_depth(depth).parse(text);
+        let parsed = parse(NESTING_MAX).or_else(|errors| match errors.errors.iter().all(is_long_chain) {
+            true => parse(EXPRESSION_LEN_MAX),
+            false => Err(errors),
+        });
         parsed.map(Self).map_err(|errors| syntax_error(&errors))
     }
 
@@ -125,7 +127,7 @@ fn syntax_error(errors: &ParseErrors) -> String {
     // After its first line, the library only draws the position.
     let first = error.lines().next().unwrap_or_default();
     if first.contains(TOO_DEEP) {
-        return "brackets and conditions can be nested at most 96 levels deep".to_owned();
+        return format!("brackets and conditions can be nested at most {NESTING_MAX} levels deep");
     }
     first.strip_prefix("ERROR: <input>:").map_or_else(|| first.to_owned(), |rest| format!("at {rest}"))
 }
@@ -346,6 +348,7 @@ mod tests {
             ("Point{x: 1}", "unknown type `Point`"),
             ("1 +", ""),
             (format!("{}1{}", "(".repeat(999), ")".repeat(999)).as_str(), "nested at most 96 levels deep"),
+            (format!("{}1{}", "(".repeat(97), ")".repeat(97)).as_str(), "nested at most 96 levels deep"),
             (format!("1{} )", "+1".repeat(99)).as_str(), "Syntax error"),
         ] {
             let found = errors(text);
