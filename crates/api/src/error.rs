@@ -62,7 +62,7 @@ codes! {
     APPROVAL_CHANGED = "approval_changed", 409, "The value that waits for approval is not the one whose digest the decision names. Nothing was decided: look at the value again.";
     CONFLICT = "conflict", 409, "The current state of the cluster does not allow this. The detail says why.";
     SIGNALS_FULL = "signals_full", 429, "Too many signals are queued that no step has received yet.";
-    TOO_LARGE = "too_large", 413, "A value is larger than its limit. The detail names both.";
+    TOO_LARGE = "too_large", 413, "A value exceeds the limit in the detail. A URL gets 414, and headers 431.";
     OVERLOADED = "overloaded", 429, "The node has more work than it can do, or too many requests are waiting. Retry after `Retry-After` seconds.";
     CAPACITY_EXCEEDED = "capacity_exceeded", 429, "A limit in `[capacity]` of the configuration is reached. The detail names it. Retry after `Retry-After` seconds, if that is given.";
     QUOTA_EXCEEDED = "quota_exceeded", 429, "The tenant has reached one of its quotas. The detail names it, its use and when it has room again. Retry after `Retry-After` seconds, if that is given.";
@@ -110,6 +110,11 @@ impl ApiError {
             workflow::json::Error::LongNumber { .. } => NUMBER_TOO_LONG,
         };
         Self::new(code, format!("{what}: {error}"))
+    }
+
+    /// A JSON text was not parsed, for its depth or for the memory that this would take.
+    pub fn from_footprint(what: &str, error: &workflow::footprint::TooLarge) -> Self {
+        Self::new(if error.is_too_deep() { INVALID_REQUEST } else { TOO_LARGE }, format!("{what}: {error}"))
     }
 
     /// This version cannot do what the request asks for.

@@ -12,6 +12,8 @@ use crate::{
 pub const LARGE_BODY_BYTES_MAX: usize = LARGE_VALUE_BYTES_MAX + BODY_BYTES_MAX;
 /// Maximum size of a gRPC request apart from its value. It is the default of most libraries.
 pub const MESSAGE_BYTES_MAX: usize = 4 << 20;
+/// Maximum size of a URL. The `http` crate allows no more.
+pub const URL_BYTES_MAX: usize = 65_534;
 
 /// Whether the requests of an operation carry a value, and so may have [`LARGE_BODY_BYTES_MAX`].
 #[must_use]

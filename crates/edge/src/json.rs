@@ -55,8 +55,7 @@ pub fn parse<T: for<'de> Deserialize<'de>>(body: Body) -> Result<T, ApiError> {
         }
         _ => text,
     };
-    workflow::footprint::check(text.as_bytes())
-        .map_err(|large| ApiError::new(error::TOO_LARGE, format!("body: {large}")))?;
+    workflow::footprint::check(text.as_bytes()).map_err(|large| ApiError::from_footprint("body", &large))?;
     workflow::json::parse(text.as_bytes()).map_err(|error| ApiError::from_json("body", &error))
 }
 

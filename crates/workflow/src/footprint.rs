@@ -1,6 +1,8 @@
 //! How much memory JSON takes once it is parsed, estimated before it is. Two bytes of text can become a list with room
 //! for four values, so a limit on the text alone is not enough.
 
+use crate::{json::DEPTH_MAX, payload};
+
 /// Maximum memory for one text: enough for a whole HTTP body of small numbers or objects.
 pub const BYTES_MAX: usize = 100 << 20;
 /// Maximum memory for each byte of a text, beyond [`ALLOWANCE_BYTES`].
@@ -25,13 +27,32 @@ const BLOCK_BYTES: usize = 128;
 
 /// Parsing a text would take too much memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "decoding it would take about {bytes} bytes of memory, and the limit for its size is {limit}: send fewer \
-     elements at once, or send them as a string"
-)]
-pub struct TooLarge {
-    bytes: usize,
-    limit: usize,
+pub enum TooLarge {
+    /// It has too many elements.
+    #[error(
+        "decoding it would take about {bytes} bytes of memory, and the limit for its size is {limit}: send fewer \
+         elements at once, or send them as a string"
+    )]
+    Dense {
+        /// The estimate.
+        bytes: usize,
+        /// The limit for a text of its size.
+        limit: usize,
+    },
+    /// No memory would be enough, because it is also nested too deeply.
+    #[error("more than {max} levels of nesting: it has {levels}", max = DEPTH_MAX)]
+    Deep {
+        /// Its levels of lists and objects.
+        levels: usize,
+    },
+}
+
+impl TooLarge {
+    /// Whether the text is invalid for its depth.
+    #[must_use]
+    pub fn is_too_deep(&self) -> bool {
+        matches!(self, Self::Deep { .. })
+    }
 }
 
 /// The estimate for a text that arrives in pieces.
@@ -97,7 +118,11 @@ pub fn check(text: &[u8]) -> Result<usize, TooLarge> {
     let mut footprint = Footprint::default();
     footprint.push(text);
     let (bytes, limit) = (footprint.bytes(), BYTES_MAX.min(ALLOWANCE_BYTES + FACTOR_MAX * text.len()));
-    if bytes > limit { Err(TooLarge { bytes, limit }) } else { Ok(bytes) }
+    if bytes <= limit {
+        return Ok(bytes);
+    }
+    let levels = payload::depth(text);
+    Err(if levels > DEPTH_MAX { TooLarge::Deep { levels } } else { TooLarge::Dense { bytes, limit } })
 }
 
 #[cfg(test)]
@@ -120,6 +145,19 @@ mod tests {
             assert!(check(&list(element, 1 << 20)).is_ok(), "a batch of {element}");
         }
         assert!(check(&list("0", 4 << 20)).is_err());
+    }
+
+    #[test]
+    fn a_deep_text_is_refused_for_its_depth() {
+        for (open, close) in [("[", "]"), (r#"{"a":"#, "}"), ("[", "")] {
+            for levels in [DEPTH_MAX + 1, 100_000, 300_000] {
+                let text = format!("{}0{}", open.repeat(levels), close.repeat(levels));
+                let error = crate::json::compact(text.as_bytes()).err().map(|error| error.to_string());
+                let is_named = error.as_ref().is_some_and(|error| error.contains("more than 127 levels"));
+                assert!(is_named, "{levels} of {open}: {error:?}");
+            }
+        }
+        assert!(check(&list("0", 4 << 20)).is_err_and(|error| !error.is_too_deep()));
     }
 
     #[test]

@@ -107,6 +107,7 @@ impl Client {
     /// belongs to a standby, which takes no requests.
     async fn execute(&self, request: RequestBuilder) -> anyhow::Result<Response> {
         let mut request = request.build()?;
+        check_url(request.url())?;
         for _ in 1..self.bases.len() {
             let Some(copy) = request.try_clone() else { break };
             let result = self.http_for(copy.url()).execute(copy).await;
@@ -203,6 +204,19 @@ fn base(url: &str) -> anyhow::Result<Url> {
     Ok(base)
 }
 
+/// Refuses a URL that cannot be sent. The library's error would repeat it, and name no limit.
+fn check_url(url: &Url) -> Result<(), Problem> {
+    let (len, limit) = (url.as_str().len(), api::sizes::URL_BYTES_MAX);
+    if len <= limit {
+        return Ok(());
+    }
+    let longest = url.query_pairs().max_by_key(|(_, value)| value.len());
+    let longest = longest.filter(|(_, value)| value.len() > url.path().len());
+    let part = longest.map_or_else(|| "the name or id".to_owned(), |(name, _)| format!("`{name}`"));
+    let detail = format!("the URL has {len} bytes, and the limit is {limit}: shorten {part}");
+    Err(Problem { code: api::error::TOO_LARGE.name.to_owned(), detail, retry_after: None })
+}
+
 /// Generates a random idempotency key.
 pub(crate) fn random_key() -> String {
     format!("cli-{:032x}", rand::random::<u128>())
@@ -233,7 +247,13 @@ pub(crate) async fn checked(response: Response) -> anyhow::Result<Response> {
     let retry_after =
         response.headers().get("retry-after").and_then(|value| value.to_str().ok()?.parse().ok());
     // A proxy may answer with anything.
-    let api::Problem { code, detail, .. } = response.json().await.unwrap_or_default();
+    let body = response.bytes().await.unwrap_or_default();
+    let api::Problem { code, mut detail, .. } = serde_json::from_slice(&body).unwrap_or_default();
+    if detail.is_empty()
+        && let Ok(readiness) = serde_json::from_slice::<api::health::Readiness>(&body)
+    {
+        detail = readiness.errors.join("; ");
+    }
     Err(Problem {
         code: if code.is_empty() { status.as_u16().to_string() } else { code },
         detail: if detail.is_empty() { status.to_string() } else { detail },
@@ -246,6 +266,17 @@ pub(crate) async fn checked(response: Response) -> anyhow::Result<Response> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_url_that_is_too_long_is_refused_with_its_limit() -> anyhow::Result<()> {
+        let (client, long) = (Client::new("http://127.0.0.1:1", None, None, None)?, "x".repeat(70_000));
+        for (path, part) in [("/v1/sessions?limit=1&text=", "`text`"), ("/v1/sessions/", "the name or id")] {
+            let error = client.linked_text(&format!("{path}{long}")).await.err();
+            let error = error.map(|error| error.to_string()).unwrap_or_default();
+            assert!(error.len() < 200 && error.contains(&format!("65534: shorten {part}")), "{error}");
+        }
+        Ok(())
+    }
 
     #[test]
     fn api_paths_are_joined_to_the_base_url() {

@@ -39,7 +39,7 @@ pub(super) fn parse_json(what: &str, text: &str) -> Result<Value, ApiError> {
         return Ok(Value::Null);
     }
     let bytes = workflow::footprint::check(text.as_bytes())
-        .map_err(|large| ApiError::new(error::TOO_LARGE, format!("{what}: {large}")))?;
+        .map_err(|large| ApiError::from_footprint(what, &large))?;
     crate::decoding::charge(bytes)?;
     workflow::json::parse(text.as_bytes()).map_err(|error| ApiError::from_json(what, &error))
 }

@@ -110,8 +110,11 @@ fn object(body: Body) -> Reply<(Object, usize)> {
 fn object_with_large_fields(body: Body) -> Reply<((Object, LargeFields), usize)> {
     let body = body.map_err(ApiError::from)?;
     let len = body.len();
-    if offload(len, || workflow::footprint::check(&body).is_ok()) {
+    let Err(large) = offload(len, || workflow::footprint::check(&body)) else {
         return object(Ok(body)).map(|(fields, len)| ((fields, LargeFields::new()), len));
+    };
+    if large.is_too_deep() {
+        return Err(ApiError::from_footprint("body", &large).into());
     }
     // They are copied into the input.
     decoding::charge(len)?;

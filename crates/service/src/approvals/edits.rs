@@ -205,8 +205,7 @@ fn part<'a>(value: &'a Value, fields: &[String]) -> Option<&'a Value> {
 }
 
 fn parse(json: &[u8]) -> Result<Value> {
-    workflow::footprint::check(json)
-        .map_err(|large| ApiError::new(error::TOO_LARGE, format!("value: {large}")))?;
+    workflow::footprint::check(json).map_err(|large| ApiError::from_footprint("value", &large))?;
     workflow::json::parse(json).map_err(|failure| ApiError::from_json("value", &failure))
 }
 

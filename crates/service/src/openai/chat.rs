@@ -21,6 +21,8 @@ use crate::{attended::Arrival, large_values::outline::unreadable, workflows::Wor
 
 /// The attempts of a call whose answer is checked. Others have one, because their clients retry.
 const CHECKED_ATTEMPTS: u32 = 3;
+/// Number of short messages that surely fit into the memory for decoding a request.
+const SHORT_MESSAGES: usize = 100_000;
 
 /// A chat completion whose session has started.
 #[derive(Debug)]
@@ -55,8 +57,8 @@ impl OpenAi {
         take_labels(&mut body, &mut arrival)?;
         let found = self.model(&arrival.tenant, &model).await?;
         let (work, is_json) = match found {
-            Model::Role(role) => match undecoded.keys().next() {
-                Some(name) => return Err(too_dense(name).into()),
+            Model::Role(role) => match undecoded.iter().max_by_key(|(_, text)| text.len()) {
+                Some((name, text)) => return Err(offload(len, || too_dense_for_role(name, text)).into()),
                 None => offload(len, || direct(&role, body))?,
             },
             Model::Workflow(name, declared) => {
@@ -168,6 +170,19 @@ fn direct(role: &str, mut body: Object) -> Result<((WorkflowRef, Payload), bool)
     ))
 }
 
+/// Refuses the call of a role, whose whole request has to be decoded, for its largest field.
+fn too_dense_for_role(name: &str, text: &[u8]) -> ApiError {
+    if name != "messages" {
+        return too_dense(name);
+    }
+    let (count, limit) = (payload::elements(text).count(), workflow::footprint::BYTES_MAX >> 20);
+    let detail = format!(
+        "messages: these {count} are too many, or have too many parts. A call of a model role takes about \
+         {SHORT_MESSAGES} short messages, and fewer long ones ({limit} MiB once decoded): join them, or send fewer"
+    );
+    ApiError::new(error::TOO_LARGE, detail)
+}
+
 fn too_dense(name: &str) -> ApiError {
     let limit = workflow::footprint::BYTES_MAX >> 20;
     let detail = format!(
@@ -256,4 +271,20 @@ fn last_text(body: &Object, gets_messages: bool) -> Result<String> {
         ));
     }
     Ok(texts.join("\n\n"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_stated_number_of_short_messages_is_decoded_and_more_are_counted() {
+        let messages =
+            |count| format!("[{}]", vec![r#"{"role":"assistant","content":"Hello there"}"#; count].join(","));
+        assert!(workflow::footprint::check(messages(SHORT_MESSAGES).as_bytes()).is_ok());
+        let many = messages(120_000);
+        assert!(workflow::footprint::check(many.as_bytes()).is_err());
+        let detail = too_dense_for_role("messages", many.as_bytes()).problem().detail;
+        assert!(detail.contains("these 120000") && detail.contains("about 100000"), "{detail}");
+    }
 }
