@@ -2,6 +2,7 @@
 
 use std::convert::Infallible;
 
+use reqwest::Method;
 use serde_json::{Value, json};
 use testkit::{Cluster, wait_until};
 
@@ -48,6 +49,20 @@ impl Client {
         }
     }
 
+    /// Checks that one of these requests is refused. Each can pass only once, which it does if there is room by chance.
+    async fn assert_one_refused(&self, requests: &[(String, Value)]) {
+        for (path, body) in requests {
+            self.until_refused().await;
+            let response = self.post(path, body).await;
+            if response.status() == 429 {
+                assert!(response.headers().contains_key("retry-after"));
+                return;
+            }
+            assert!(response.status().is_success(), "{path}: {:?}", response.text().await);
+        }
+        panic!("none is refused");
+    }
+
     /// Waits until a start is refused as it should be.
     async fn until_refused(&self) {
         self.until_refused_at("/v1/sessions", &busy()).await;
@@ -61,6 +76,15 @@ impl Client {
         assert!(refused.headers().contains_key("retry-after"));
         assert_eq!(refused.json::<Value>().await.unwrap()["code"], "overloaded");
     }
+}
+
+/// Starts a session that reaches its limit of steps, and waits until it has this status.
+async fn at_limit(node: &Fixture, on_exceeded: &str, status: &str) -> String {
+    let steps = json!([{"id": "a", "value": "1"}, {"id": "b", "value": "steps.a.output + 1"}]);
+    let workflow = json!({"name": "two", "limits": {"steps": 1, "on_exceeded": on_exceeded}, "steps": steps});
+    let id = node.start_inline(&workflow, &json!({})).await;
+    node.until(&id, &[status]).await;
+    id
 }
 
 fn busy() -> Value {
@@ -111,7 +135,7 @@ async fn the_leader_refuses_the_starts_that_another_node_sends_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn forks_and_retries_are_refused_like_starts() {
+async fn forks_imports_retries_and_resumes_are_refused_unless_they_are_accepted_work() {
     let node = Fixture::start("").await;
     let client = Client::new(&node.node.url(), "");
     client.apply_with(json!({"duration": "1h"})).await;
@@ -120,7 +144,26 @@ async fn forks_and_retries_are_refused_like_starts() {
         (node.start_inline(&failing, &json!({})).await, node.start_inline(&failing, &json!({})).await);
     node.until(&forked, &["failed"]).await;
     node.until(&retried, &["failed"]).await;
+    let (raise, mut imports, mut resumes) = (json!({"raise": {"steps": 9}}), Vec::new(), Vec::new());
+    for _ in 0..8 {
+        let id = at_limit(&node, "stop", "failed").await;
+        let history = node.get(&format!("/v1/sessions/{id}/history")).await.1;
+        imports.push(("/v1/sessions/import".to_owned(), history));
+        resumes.push((format!("/v1/sessions/{id}/resume"), raise.clone()));
+    }
+    let paused = at_limit(&node, "pause", "waiting").await;
+    let history = node.get(&format!("/v1/sessions/{forked}/history")).await.1;
+    let repeatable = async || {
+        let fork = node.request(Method::POST, &format!("/v1/sessions/{forked}/fork"));
+        let fork = node.send(fork.header("idempotency-key", "k").json(&json!({}))).await;
+        [fork.0.as_u16(), node.post("/v1/sessions/import", &history).await.0.as_u16()]
+    };
+    assert_eq!(repeatable().await, [201, 201]);
     let checks = async {
+        client.assert_one_refused(&imports).await;
+        client.assert_one_refused(&resumes).await;
+        assert_eq!(repeatable().await, [200, 200]);
+        assert_eq!(client.post(&format!("/v1/sessions/{paused}/resume"), &raise).await.status(), 200);
         client.until_refused().await;
         client.until_refused_at(&format!("/v1/sessions/{retried}/retry"), &json!({})).await;
         client.until_refused_at(&format!("/v1/sessions/{forked}/fork"), &json!({})).await;
