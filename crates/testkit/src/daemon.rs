@@ -68,6 +68,10 @@ impl Daemon {
 }
 
 impl Drop for Daemon {
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "a drop cannot await, and a paused clock would never time out"
+    )]
     fn drop(&mut self) {
         // Fails if the program has already exited.
         let _ = self.child.kill();
