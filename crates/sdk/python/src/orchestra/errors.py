@@ -193,7 +193,7 @@ class SignalsFull(Error):
 
 
 class TooLarge(Error):
-    """A value is larger than its limit. The detail names both."""
+    """A value exceeds the limit in the detail. A URL gets 414, and headers 431."""
 
     code = "too_large"
 

@@ -13,6 +13,7 @@ class BudgetList(TypedDict):
     """The spend and the budgets of tenants."""
 
     budgets: list[TenantBalance]
+    next_cursor: str | None
     missing_regions: NotRequired[list[str]]
 
 
@@ -81,6 +82,7 @@ class QueueList(TypedDict):
     """The queues of a tenant."""
 
     queues: list[Queue]
+    next_cursor: str | None
     nodes_missing: NotRequired[list[int]]
     missing_regions: NotRequired[list[str]]
 
@@ -120,6 +122,7 @@ class WorkerList(TypedDict):
     """The connected workers of a tenant."""
 
     workers: list[Worker]
+    next_cursor: str | None
     nodes_missing: NotRequired[list[int]]
     missing_regions: NotRequired[list[str]]
 

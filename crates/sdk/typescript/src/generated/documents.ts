@@ -284,6 +284,8 @@ export type CallPage = {
 export type BudgetList = {
   /** Sorted by tenant. A router adds up all regions, unless each has limits of its own. */
   budgets: TenantBalance[];
+  /** `cursor` for the next page; null on the last page. */
+  next_cursor: string | null;
   /** At a router: the regions that take no requests. Only what they last reported against a limit counts. */
   missing_regions?: string[];
 };
@@ -292,6 +294,8 @@ export type BudgetList = {
 export type QueueList = {
   /** Every queue with workers, tasks or a limit, sorted by name. A router adds up all regions. */
   queues: Queue[];
+  /** `cursor` for the next page; null on the last page. */
+  next_cursor: string | null;
   /** Nodes that did not respond, so that their workers and tasks are missing. */
   nodes_missing?: number[];
   /** At a router: the regions that take no requests, and are left out. */
@@ -300,8 +304,10 @@ export type QueueList = {
 
 /** The connected workers of a tenant. */
 export type WorkerList = {
-  /** The workers of all nodes that responded. */
+  /** The workers of all nodes that responded, by name. Those of one name and node are on the same page. */
   workers: Worker[];
+  /** `cursor` for the next page; null on the last page. */
+  next_cursor: string | null;
   /** Nodes that did not respond, so that their workers are missing. */
   nodes_missing?: number[];
   /** At a router: the regions that take no requests, and are left out. */

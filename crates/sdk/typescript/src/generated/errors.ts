@@ -236,7 +236,7 @@ export class TenantSuspended extends OrchestraError {
   static readonly code = "tenant_suspended";
 }
 
-/** A value is larger than its limit. The detail names both. */
+/** A value exceeds the limit in the detail. A URL gets 414, and headers 431. */
 export class TooLarge extends OrchestraError {
   static readonly code = "too_large";
 }
