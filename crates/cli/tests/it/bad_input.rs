@@ -92,7 +92,7 @@ async fn invalid_requests_get_specific_errors() {
     }
     assert_eq!(node.get("/v2/nothing").await.0, StatusCode::NOT_FOUND);
     let (_, page) = node.get("/errors/too_large").await;
-    assert!(page.as_str().unwrap().contains("larger than its limit"), "{page}");
+    assert!(page.as_str().unwrap().contains("exceeds the limit"), "{page}");
     // None of these requests started a session.
     assert_eq!(node.get("/v1/sessions").await.1["sessions"], json!([]));
 }
@@ -122,7 +122,7 @@ async fn malformed_model_output_is_retried_with_the_reason() {
 #[tokio::test(flavor = "multi_thread")]
 async fn oversized_outputs_and_evaluation_errors_fail_only_their_step() {
     let rules = vec![
-        Rule { contains: "huge".into(), reply: "x".repeat(200 << 20) },
+        Rule { contains: "huge".into(), reply: "x".repeat(40 << 20) },
         Rule { contains: "large".into(), reply: "x".repeat(300 << 10) },
     ];
     let node = Fixture::with_vendor(Options { latency_max_ms: 1, ..Options::default() }, rules, "").await;
