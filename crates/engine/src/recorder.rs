@@ -16,7 +16,6 @@ use ids::{Dispatch, Seq, SessionId, ShardId, StepId, Timestamp};
 use machine::{
     Call, Command, EventData, Failure, Feature, Key, Outcome, Read, Row, StepStatus, ledger::LedgerUpdate,
 };
-use offload::offload;
 use parking_lot::Mutex;
 use providers::Supervisor;
 use storage::{CallJournal, CallSlot, UnrecordedCall};
@@ -153,7 +152,7 @@ impl CallRecorder {
             group.linearize().await.map_err(|_| Obstacle::Passing)?;
             let view = group.session_view(session);
             // A session may have any number of events.
-            let is_counted = offload(usize::MAX, || has_reported(&view, (session, step), outcome));
+            let is_counted = offload::blocking(|| has_reported(&view, (session, step), outcome));
             // A former owner applies no further outcome, and its copy may never show that the step has gone on.
             let is_counted = is_counted.or_else(|| (!is_owned).then_some(false));
             if is_counted.filter(|_| view.check().is_ok()).ok_or(Obstacle::Passing)? {

@@ -49,7 +49,7 @@ fn paths(is_template: bool, text: &str) -> Paths {
     let key = (is_template, text.to_owned());
     PATHS.get(&key).unwrap_or_else(|| {
         let parse = if is_template { evaluate::template_paths } else { evaluate::expression_paths };
-        let paths: Paths = offload(usize::MAX, || parse(text)).map(Arc::from);
+        let paths: Paths = offload::blocking(|| parse(text)).map(Arc::from);
         PATHS.insert(key, paths.clone());
         paths
     })
@@ -256,7 +256,7 @@ impl<'a, R: Read> Values<'a, R> {
         if len > limits::MAP_ITEMS_MAX {
             return Err(Error::TooManyItems(len));
         }
-        offload(usize::MAX, || {
+        offload::blocking(|| {
             let (mut items, mut bytes) = (Vec::with_capacity(len), 0);
             for item in (0..len).filter_map(|position| list.member(&Member::Position(position))) {
                 let item = self.copy(&item)?;

@@ -3,7 +3,6 @@
 use std::{net::IpAddr, sync::OnceLock, time::SystemTime};
 
 use genai_prices::{Calculator, PriceRequest, ProviderInfo, UsageKey};
-use offload::offload;
 use reqwest::Url;
 use serde_json::{Map, Value};
 
@@ -107,7 +106,7 @@ pub fn check_vendor(id: &str) -> Result<(), String> {
 /// The table. Its first use decodes it, which takes tens of milliseconds.
 fn table() -> &'static Calculator {
     static TABLE: OnceLock<&Calculator> = OnceLock::new();
-    TABLE.get().copied().unwrap_or_else(|| offload(usize::MAX, || *TABLE.get_or_init(Calculator::bundled)))
+    TABLE.get().copied().unwrap_or_else(|| offload::blocking(|| *TABLE.get_or_init(Calculator::bundled)))
 }
 
 /// Not by the table's aliases, which would take `openai-compatible` for OpenAI.

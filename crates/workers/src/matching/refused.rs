@@ -3,7 +3,6 @@
 use consensus::Group;
 use ids::Seq;
 use machine::{Command, EventData, Feature, Key, NodeKind, Read, Row, SavedResult};
-use offload::offload;
 use proto::api::{self, ModelUsage};
 
 use super::Matching;
@@ -63,7 +62,7 @@ impl Matching {
             let view = group.latest();
             if view.shard().has(Feature::Ledger) && was_dispatched(&view, id) {
                 // A session may have any number of events.
-                offload(usize::MAX, || remove_saved(&view, id, &mut parts));
+                offload::blocking(|| remove_saved(&view, id, &mut parts));
             } else {
                 parts.clear();
             }

@@ -144,7 +144,7 @@ impl RemoteReader {
             // The receiver waits for as long as the sender exists.
             let _ = sender.send(response);
         });
-        let page = match offload::offload(usize::MAX, || receiver.recv()) {
+        let page = match offload::blocking(|| receiver.recv()) {
             Ok(Some((node, response::Body::Rows(read)))) => {
                 self.view.set((id != 0).then_some((node, id)));
                 // With a replica here, reads would otherwise stay ahead of it for as long as they continue.
