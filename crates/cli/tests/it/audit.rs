@@ -287,6 +287,22 @@ async fn receiver() -> (String, Arc<Mutex<Vec<Value>>>) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_page_says_that_more_entries_wait_than_it_shows() {
+    let temp = tempfile::tempdir().unwrap();
+    let mut cluster = cluster(temp.path(), &addresses(2), "[node]\nshards = 1\n").await;
+    cluster.kill(1).unwrap();
+    let url = cluster.url(0);
+    for _ in 0..2 {
+        send(Method::POST, format!("{url}/v1/cluster/drain"), &json!({"undo": true})).await;
+    }
+    for (limit, has_more) in [(1, true), (2, false)] {
+        let response = reqwest::get(format!("{url}/v1/audit?action=DrainNode&limit={limit}")).await.unwrap();
+        let page: api::audit::AuditPage = response.json().await.unwrap();
+        assert_eq!((page.waiting.len(), page.more_waiting), (limit, has_more));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_action_without_a_quorum_outlasts_a_crash_and_reaches_the_sink() {
     let temp = tempfile::tempdir().unwrap();
     let (sink, accepted) = receiver().await;

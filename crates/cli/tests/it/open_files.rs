@@ -8,9 +8,27 @@ use rustix::process::{Pid, Resource, Rlimit, prlimit};
 use serde_json::json;
 use tempfile::TempDir;
 use testkit::{NodeProcess, free_address, wait_until};
-use tokio::{io::AsyncReadExt as _, net::TcpStream, process::Command};
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::TcpStream,
+    process::Command,
+};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The whole response to a check of readiness, whose body is a JSON object without further objects.
+async fn readiness(connection: &mut TcpStream) -> String {
+    connection.write_all(b"GET /health/ready HTTP/1.1\r\nhost: 127.0.0.1\r\n\r\n").await.unwrap();
+    let mut response = Vec::new();
+    while !response.trim_ascii_end().ends_with(b"}") {
+        assert_ne!(
+            connection.read_buf(&mut response).await.unwrap(),
+            0,
+            "the node has closed the connection"
+        );
+    }
+    String::from_utf8(response).unwrap()
+}
 
 /// A node that flushes every second, with a client whose connection is open.
 struct Setup {
@@ -48,9 +66,15 @@ impl Setup {
         ended.await.unwrap_or_else(|error| panic!("{error}\n{}", self.node.log_tail()));
     }
 
-    async fn until_not_ready(&self, reason: &str) {
+    /// Causes the fault, and waits until readiness names it. A pooling client might open a further connection at any
+    /// time, which a node without files cannot accept, so this keeps one of its own.
+    async fn until_not_ready(&self, fault: impl FnOnce(), reason: &str) {
+        let mut connection = TcpStream::connect(self.ports[0]).await.unwrap();
+        readiness(&mut connection).await;
+        fault();
         let reported = wait_until("readiness to name the error", TIMEOUT, async || {
-            self.api.get("/health/ready").await.err()?.to_string().find(reason)
+            let response = readiness(&mut connection).await;
+            response.find(reason).filter(|_| response.starts_with("HTTP/1.1 503"))
         });
         reported.await.unwrap_or_else(|error| panic!("{error}\n{}", self.node.log_tail()));
     }
@@ -136,8 +160,7 @@ async fn new_connections_and_the_doctor_are_told_of_a_lack_of_files() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lack_of_files_stops_writes_until_it_ends() {
     let setup = Setup::start().await;
-    setup.limit_files(3);
-    setup.until_not_ready("Too many open files").await;
+    setup.until_not_ready(|| setup.limit_files(3), "Too many open files").await;
     setup.limit_files(1_024);
     setup.until_recovered().await;
 }
@@ -146,8 +169,7 @@ async fn a_lack_of_files_stops_writes_until_it_ends() {
 async fn a_failed_flush_is_cleared_by_a_restart_once_its_cause_is_gone() {
     let setup = Setup::start().await;
     let [state, away] = ["data/state", "data/away"].map(|name| setup.temp.path().join(name));
-    fs::rename(&state, &away).unwrap();
-    setup.until_not_ready("No such file").await;
+    setup.until_not_ready(|| fs::rename(&state, &away).unwrap(), "No such file").await;
     assert_eq!(setup.starts(), "1\n");
     fs::rename(&away, &state).unwrap();
     setup.until_recovered().await;

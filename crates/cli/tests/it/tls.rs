@@ -4,6 +4,7 @@ use std::{path::Path, process::Command, time::Duration};
 
 use hyper_util::rt::TokioIo;
 use proto::api::{self, session_service_client::SessionServiceClient};
+use rustix::process::{Pid, Resource, Rlimit, prlimit};
 use serde_json::{Value, json};
 use testkit::{NodeProcess, NodeSpec, binary, free_address, wait_until};
 use tls::{DevCertificates, dev_certificates};
@@ -63,6 +64,34 @@ fn orchestra(args: &[&str]) -> (bool, String) {
     let output = Command::new(binary().unwrap()).args(args).output().unwrap();
     let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     (output.status.success(), format!("{out}{err}"))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lack_of_files_is_named_after_the_handshake() {
+    let temp = tempfile::tempdir().unwrap();
+    let ours = certificates(&temp.path().join("ours"));
+    let mut spec = spec(temp.path(), "node-0", vec![], &ours);
+    spec.config.push_str("[node]\nshards = 2\n");
+    let mut node = NodeProcess::spawn(&spec).unwrap();
+    until_ready(&mut node, &client(&ours.ca), &spec).await;
+    let pid = Pid::from_raw(node.pid().try_into().unwrap());
+    prlimit(pid, Resource::Nofile, Rlimit { current: Some(300), maximum: Some(300) }).unwrap();
+
+    // Each client keeps its connection, until the node has no file for the next one.
+    let mut crowd = Vec::new();
+    let told = wait_until("a refusal", TIMEOUT, async || {
+        for _ in 0..50 {
+            let http = client(&ours.ca);
+            let response = http.get(format!("https://{}/health/ready", spec.http)).send().await.ok()?;
+            let (status, text) = (response.status(), response.text().await.ok()?);
+            if text.contains(::api::health::LACK_OF_FILES) {
+                return Some(status);
+            }
+            crowd.push(http);
+        }
+        None
+    });
+    assert_eq!(told.await.unwrap(), 503);
 }
 
 #[tokio::test(flavor = "multi_thread")]
