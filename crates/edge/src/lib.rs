@@ -17,6 +17,7 @@ pub mod pages;
 pub mod problem;
 mod proxies;
 pub mod responses;
+mod shortage;
 pub mod tunnel;
 pub mod upload;
 

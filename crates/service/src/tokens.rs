@@ -112,7 +112,7 @@ impl StoredTokens {
         Ok(row)
     }
 
-    /// The tokens of a tenant, or of all: by tenant, oldest first.
+    /// The tokens of a tenant, or of all.
     ///
     /// # Errors
     ///
@@ -124,7 +124,6 @@ impl StoredTokens {
         let mut rows = read_tokens(&view, tenant);
         view.check().map_err(errors::storage)?;
         rows.retain(|row| !is_key(row));
-        rows.sort_by(|a, b| a.token.tenant.cmp(&b.token.tenant).then(a.created_at.cmp(&b.created_at)));
         Ok(rows)
     }
 

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use api::{
     Done, Result,
     journal::JournalQuery,
-    queues::{QueueList, QueuesQuery, WorkerList},
+    paging::Paging,
+    queues::{QueueList, QueuesQuery, WorkerList, WorkersQuery},
     sessions::parse_id,
     versions::{Moved, VersionList},
 };
@@ -18,8 +19,13 @@ use super::{Body, Json, Tenant, large::whole, parse};
 use crate::state::Gateway;
 
 /// The connected workers.
-pub(super) async fn workers(State(gateway): State<Arc<Gateway>>, Tenant(tenant): Tenant) -> Json<WorkerList> {
-    Json(gateway.queues.list_workers(&tenant).await)
+pub(super) async fn workers(
+    State(gateway): State<Arc<Gateway>>,
+    Tenant(tenant): Tenant,
+    query: Result<Query<WorkersQuery>, QueryRejection>,
+) -> Result<Json<WorkerList>> {
+    let Query(WorkersQuery { limit, cursor }) = query?;
+    Ok(Json(gateway.queues.list_workers(&tenant, &Paging { limit, cursor }).await))
 }
 
 /// Every queue with workers, tasks or a limit.
@@ -28,7 +34,8 @@ pub(super) async fn queues(
     Tenant(tenant): Tenant,
     query: Result<Query<QueuesQuery>, QueryRejection>,
 ) -> Result<Json<QueueList>> {
-    Ok(Json(gateway.queues.list(&tenant, query?.after()?).await?))
+    let (paging, after) = query?.pages()?;
+    Ok(Json(gateway.queues.list(&tenant, &paging, after).await?))
 }
 
 /// Sets or removes the limit of a queue.
