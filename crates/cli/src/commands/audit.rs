@@ -8,7 +8,10 @@ use api::{
 };
 use clap::Subcommand;
 
-use super::{audit_log, selection::matching};
+use super::{
+    audit_log,
+    selection::{is_missing, matching},
+};
 use crate::{
     Remote,
     output::{Format, json, line, text},
@@ -44,9 +47,13 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
 async fn verify_sessions(ids: Vec<String>, remote: &Remote) -> anyhow::Result<ExitCode> {
     let client = remote.client()?;
     let mut broken = 0;
-    let ids = if ids.is_empty() { matching(&client, ListQuery::default(), &[]).await? } else { ids };
+    let is_search = ids.is_empty();
+    let ids = if is_search { matching(&client, ListQuery::default(), &[]).await? } else { ids };
     for id in ids {
-        let verified = client.call(&AUDIT).path(&id).send().await?;
+        let verified = match client.call(&AUDIT).path(&id).send().await {
+            Err(error) if is_search && is_missing(&error) => continue,
+            verified => verified?,
+        };
         let intact = verified.body.intact;
         broken += usize::from(!intact);
         match (remote.output, intact) {

@@ -1,23 +1,30 @@
 //! `export`.
 
+mod reading;
+
 use std::process::ExitCode;
 
 use anyhow::Context as _;
 use api::{
     error::{CONFLICT, NOT_FOUND, TOO_LARGE},
-    events::{Event, EventPage, EventsQuery},
-    history::{EXPORT, EXPORT_PARTS, PART_KIND},
-    sessions::{ListQuery, ReadQuery, Session, SessionQuery, Summary},
+    events::Event,
+    history::{EXPORT_PARTS, PART_KIND},
+    sessions::{ListQuery, ReadQuery, Session, Summary},
 };
 use clap::{Args, ValueEnum};
 use reqwest::Response;
 use serde::{Deserialize as _, Serialize};
 use serde_json::Value;
 
-use super::{selection::matching, sessions::print_steps, standby::read_orphans};
+use self::reading::{AT_ONCE, Fetched, History, Reader};
+use super::{
+    selection::{is_missing, matching},
+    sessions::print_steps,
+    standby::read_orphans,
+};
 use crate::{
     Remote,
-    client::{Client, Problem, Reply},
+    client::{Client, Problem},
     output::{self, Pieces, line, message, pretty, table, text, warn},
 };
 
@@ -59,7 +66,6 @@ pub(crate) async fn export(args: ExportArgs) -> anyhow::Result<ExitCode> {
     }
     // Their cluster is a standby by now, so it only says what it has.
     let query = ReadQuery { consistency: args.orphaned.then(|| "stale".to_owned()) };
-    let whole = SessionQuery { consistency: query.consistency.clone(), links: false };
     let filter = ListQuery { orphaned: args.orphaned, ..ListQuery::default() };
     let all = args.ids.is_empty();
     let ids = if all { matching(&client, filter, &[]).await } else { Ok(args.ids) };
@@ -76,35 +82,41 @@ pub(crate) async fn export(args: ExportArgs) -> anyhow::Result<ExitCode> {
         }
         ids => ids?,
     };
-    for id in ids {
-        let Reply { body: session, json } =
-            client.call(&api::sessions::GET).path(&id).query(&whole).send().await?;
-        let mut events = Events::new(&client, &id, &query);
-        match args.format {
-            Format::Jsonl => print_session(&json, events, &query).await?,
-            Format::Csv => {
-                while let Some(page) = events.next_page().await? {
-                    line(csv(&rows(&session.summary, &page.body.events))?);
-                }
-            }
-            Format::Markdown => {
-                let mut all = Vec::new();
-                while let Some(page) = events.next_page().await? {
-                    // The table does not show their data.
-                    all.extend(
-                        page.body.events.into_iter().map(|event| Event { data: Value::Null, ..event }),
-                    );
-                }
-                markdown(&session, &all);
+    let reader = Reader { client: &client, query: &query, is_importable: args.format == Format::Jsonl };
+    for ids in ids.chunks(AT_ONCE) {
+        for fetched in reader.fetch_all(ids).await {
+            match fetched {
+                Err(error) if all && is_missing(&error) => {}
+                fetched => print(fetched?, args.format).await?,
             }
         }
     }
     Ok(ExitCode::SUCCESS)
 }
 
+async fn print(Fetched { session, mut history }: Fetched<'_>, format: Format) -> anyhow::Result<()> {
+    match format {
+        Format::Jsonl => print_session(&session.json, history).await?,
+        Format::Csv => {
+            while let Some(page) = history.next_page().await? {
+                line(csv(&rows(&session.body.summary, &page.body.events))?);
+            }
+        }
+        Format::Markdown => {
+            let mut all = Vec::new();
+            while let Some(page) = history.next_page().await? {
+                // The table does not show their data.
+                all.extend(page.body.events.into_iter().map(|event| Event { data: Value::Null, ..event }));
+            }
+            markdown(&session.body, &all);
+        }
+    }
+    Ok(())
+}
+
 /// Prints the line of a session, and those of its parts if it has any. Nothing that grows with it is held in memory.
-async fn print_session(session: &Value, mut events: Events<'_>, read: &ReadQuery) -> anyhow::Result<()> {
-    let (client, id, mut printed) = (events.client, events.id, Pieces::default());
+async fn print_session(session: &Value, mut history: History<'_>) -> anyhow::Result<()> {
+    let (Reader { client, query, .. }, id, mut printed) = (history.reader, history.id, Pieces::default());
     printed.print(b"{");
     for (name, value) in session.as_object().into_iter().flatten() {
         // The list of the events takes the place of their number.
@@ -114,7 +126,7 @@ async fn print_session(session: &Value, mut events: Events<'_>, read: &ReadQuery
         }
         printed.print(b"\"events\":[");
         let mut separator = "";
-        while let Some(mut page) = events.next_page().await? {
+        while let Some(mut page) = history.next_page().await? {
             for event in page.take_json_list("events") {
                 printed.print(format!("{separator}{event}").as_bytes());
                 separator = ",";
@@ -123,13 +135,13 @@ async fn print_session(session: &Value, mut events: Events<'_>, read: &ReadQuery
         printed.print(b"],");
     }
     printed.print(b"\"export\":");
-    let parts = match client.call(&EXPORT).path(id).query(read).send().await {
+    let parts = match history.export().await {
         Ok(whole) if whole.body.fits_one_request() => {
             printed.print(format!("{}}}\n", whole.json).as_bytes());
             return Ok(());
         }
         Err(error) if !has_code(&error, TOO_LARGE.name) => Err(error),
-        _ => client.call(&EXPORT_PARTS).path(id).query(read).response().await,
+        _ => client.call(&EXPORT_PARTS).path(id).query(query).response().await,
     };
     match parts {
         Ok(parts) => {
@@ -207,29 +219,6 @@ fn print_saved(orphan: &str, format: Format) -> anyhow::Result<()> {
         line(csv(&rows(&session.summary, &events))?);
     }
     Ok(())
-}
-
-/// The events of a session, page by page.
-struct Events<'a> {
-    client: &'a Client,
-    id: &'a str,
-    query: EventsQuery,
-}
-
-impl<'a> Events<'a> {
-    fn new(client: &'a Client, id: &'a str, read: &ReadQuery) -> Self {
-        Self {
-            client,
-            id,
-            query: EventsQuery { consistency: read.consistency.clone(), ..EventsQuery::default() },
-        }
-    }
-
-    async fn next_page(&mut self) -> anyhow::Result<Option<Reply<EventPage>>> {
-        let page = self.client.call(&api::events::LIST).path(self.id).query(&self.query).send().await?;
-        self.query.from = page.body.next;
-        Ok(Some(page).filter(|page| !page.body.events.is_empty()))
-    }
 }
 
 fn rows(session: &Summary, events: &[Event]) -> Vec<Vec<String>> {

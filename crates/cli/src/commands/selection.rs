@@ -81,7 +81,8 @@ impl Selection {
     }
 }
 
-fn is_missing(error: &anyhow::Error) -> bool {
+/// Whether a session is gone. A cluster removes expired ones all the time, so also after they were listed.
+pub(super) fn is_missing(error: &anyhow::Error) -> bool {
     error.downcast_ref().is_some_and(|problem: &Problem| problem.code == "not_found")
 }
 

@@ -1,10 +1,11 @@
 //! The commands that read JSON Lines.
 
 use std::{
-    io::Write as _,
+    io::{Read as _, Write as _},
     process::{Command, Output, Stdio},
 };
 
+use reqwest::Method;
 use serde_json::{Value, json};
 
 use crate::{
@@ -53,6 +54,33 @@ async fn every_reader_of_json_lines_takes_what_editors_write() {
     assert_eq!(record["content"], "Zoë");
     let expires_at = record["expires_at"].as_str().unwrap();
     assert!(("2098-12-31T23:59".."2099-01-01T00:01").contains(&expires_at), "{record}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_export_of_all_sessions_leaves_out_those_that_are_removed_meanwhile() {
+    let (node, mut ids) = (Fixture::start("").await, Vec::new());
+    let workflow = json!({"name": "w", "steps": [{"id": "a", "value": "1"}]});
+    for _ in 0..20 {
+        let id = node.start_inline(&workflow, &json!("x".repeat(200_000))).await;
+        node.until(&id, &["completed"]).await;
+        ids.push(id);
+    }
+    // Its first line is larger than the pipe, so it waits there.
+    let mut command = Command::new(env!("CARGO_BIN_EXE_orchestra"));
+    command.arg("export").env("ORCHESTRA_URL", node.node.url()).stdout(Stdio::piped());
+    let (mut export, mut lines) = (command.spawn().unwrap(), vec![0]);
+    export.stdout.as_mut().unwrap().read_exact(&mut lines).unwrap();
+    for id in &ids {
+        let path = format!("/v1/sessions/{id}");
+        assert!(node.send(node.request(Method::DELETE, &path)).await.0.is_success());
+    }
+    let output = export.wait_with_output().unwrap();
+    assert_eq!(output.status.code(), Some(0));
+    lines.extend(output.stdout);
+    let exported: Vec<Value> =
+        serde_json::Deserializer::from_slice(&lines).into_iter().map(Result::unwrap).collect();
+    assert!((1..ids.len()).contains(&exported.len()), "{} sessions", exported.len());
+    assert!(exported.iter().all(|session| session["export"].is_object()));
 }
 
 #[tokio::test(flavor = "multi_thread")]
