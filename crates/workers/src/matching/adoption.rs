@@ -218,6 +218,8 @@ mod tests {
         let (engine, _starts) = mpsc::unbounded_channel();
         matching.register_unclaimed(group, &[work]);
         matching.start_leading(group.shard(), engine);
+        let listed: Vec<_> = matching.list(None).iter().map(|queue| (queue.waiting, queue.running)).collect();
+        assert_eq!(listed, [(1, 0)]);
         assert_eq!(matching.wait_for_claims(group.shard()).await, [work]);
         assert!(matching.is_tracked(&work));
         assert_eq!(matching.claim([work.into()].into_iter(), None, group.node(), 1), [], "too late");

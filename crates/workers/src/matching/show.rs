@@ -1,6 +1,6 @@
 //! Human-readable queues and leases.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ids::{SessionId, StepId};
 
@@ -91,21 +91,29 @@ impl Matching {
     /// The queues of this leader, with the stranded sessions that follow `after`.
     pub(crate) fn list(&self, after: Option<SessionId>) -> Vec<QueueEntry> {
         let state = self.state.lock();
+        let entry = |key: &QueueKey| QueueEntry {
+            tenant: key.tenant.clone(),
+            queue: key.queue.clone(),
+            waiting: 0,
+            running: 0,
+            stranded: None,
+        };
         let used = state
             .queues
             .iter()
             .filter(|(_, queue)| !queue.entries.is_empty() || queue.leases > queue.released);
-        let shown = used.map(|(key, queue)| QueueEntry {
-            tenant: key.tenant.clone(),
-            queue: key.queue.clone(),
-            waiting: queue.entries.len() as u64,
-            running: queue.leases.saturating_sub(queue.released).into(),
-            stranded: queue.is_stranded().then(|| queue.waiting_sessions(after)),
+        let shown = used.map(|(key, queue)| {
+            let (waiting, running) =
+                (queue.entries.len() as u64, queue.leases.saturating_sub(queue.released).into());
+            let stranded = queue.is_stranded().then(|| queue.waiting_sessions(after));
+            (&**key, QueueEntry { waiting, running, stranded, ..entry(key) })
         });
-        let mut queues: Vec<QueueEntry> = shown.collect();
-        drop(state);
-        queues.sort_unstable_by(|a, b| (&a.tenant, &a.queue).cmp(&(&b.tenant, &b.queue)));
-        queues
+        let mut queues: BTreeMap<&QueueKey, QueueEntry> = shown.collect();
+        // Without these, a new leader would show empty queues, and autoscalers would stop the workers.
+        for task in state.unclaimed.values().filter(|task| !task.queue.queue.is_empty()) {
+            queues.entry(&task.queue).or_insert_with(|| entry(&task.queue)).waiting += 1;
+        }
+        queues.into_values().collect()
     }
 
     /// Number of tasks that wait in a queue, in the shards that this node leads.
