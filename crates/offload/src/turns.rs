@@ -16,15 +16,23 @@ thread_local! {
 #[derive(Debug)]
 pub(crate) struct Turns {
     max: usize,
-    /// After this, work begins without a free turn: its caller may hold a lock for which the running work waits.
+    /// If no work ends for this long, work begins without a free turn: its caller may hold a lock for which the running
+    /// work waits.
     patience: Duration,
-    running: Mutex<usize>,
+    counts: Mutex<Counts>,
     ended: Condvar,
+}
+
+/// How much work there has been so far. It begins in the order of its arrival.
+#[derive(Debug)]
+struct Counts {
+    arrived: usize,
+    ended: usize,
 }
 
 impl Turns {
     pub(crate) const fn new(max: usize, patience: Duration) -> Self {
-        Self { max, patience, running: Mutex::new(0), ended: Condvar::new() }
+        Self { max, patience, counts: Mutex::new(Counts { arrived: 0, ended: 0 }), ended: Condvar::new() }
     }
 
     /// Blocks until it is this thread's turn. Work within work shares that turn.
@@ -34,9 +42,18 @@ impl Turns {
     }
 
     fn take(&self) -> Turn<'_> {
-        let running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
-        let waited = self.ended.wait_timeout_while(running, self.patience, |running| *running >= self.max);
-        *waited.unwrap_or_else(PoisonError::into_inner).0 += 1;
+        let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
+        counts.arrived += 1;
+        let number = counts.arrived;
+        while number > counts.ended + self.max {
+            let before = counts.ended;
+            let waited =
+                self.ended.wait_timeout_while(counts, self.patience, |counts| counts.ended == before);
+            counts = waited.unwrap_or_else(PoisonError::into_inner).0;
+            if counts.ended == before {
+                break;
+            }
+        }
         HAS_TURN.set(true);
         Turn(self)
     }
@@ -47,8 +64,8 @@ struct Turn<'a>(&'a Turns);
 impl Drop for Turn<'_> {
     fn drop(&mut self) {
         HAS_TURN.set(false);
-        *self.0.running.lock().unwrap_or_else(PoisonError::into_inner) -= 1;
-        self.0.ended.notify_one();
+        self.0.counts.lock().unwrap_or_else(PoisonError::into_inner).ended += 1;
+        self.0.ended.notify_all();
     }
 }
 
