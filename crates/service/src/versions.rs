@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use api::{
     ApiError, Result,
+    paging::Paging,
     versions::{self, MoveRequest, Moved, NAMED_MAX, VersionList, WorkerVersion},
 };
 use ids::{SessionId, ShardId};
@@ -57,7 +58,7 @@ impl Queues {
     ///
     /// A shard cannot be read. Without it, a version would seem to be needed no more.
     pub async fn list_versions(&self, tenant: &str) -> Result<VersionList> {
-        let workers = self.list_workers(tenant).await;
+        let workers = self.list_workers(tenant, &Paging::default()).await;
         let mut list = VersionList { nodes_missing: workers.nodes_missing, ..VersionList::default() };
         for group in self.shards.read_all().await? {
             let pinned = block_in_place(|| {

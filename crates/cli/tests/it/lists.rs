@@ -143,10 +143,10 @@ async fn workers_queues_tokens_tenants_and_budgets_have_a_cursor() {
         WorkerProcess::with_options(&options, &["cat"])
     });
     for name in names {
-        let budget = node.request(Method::PUT, &format!("/v1/budgets/{name}")).json(&json!({"tokens": 7}));
-        assert_eq!(node.send(budget).await.0, StatusCode::OK);
         let token = json!({"name": "n", "tenant": name, "roles": ["viewer"]});
         assert_eq!(node.post("/v1/tokens", &token).await.0, StatusCode::CREATED);
+        let budget = node.request(Method::PUT, &format!("/v1/budgets/{name}")).json(&json!({"tokens": 7}));
+        assert_eq!(node.send(budget).await.0, StatusCode::OK);
     }
     let connected =
         async || (node.get("/v1/workers").await.1["workers"].as_array()?.len() == 3).then_some(());
