@@ -21,7 +21,7 @@ const LOOKBACK: u64 = 32;
 /// An approval that an earlier turn waits for.
 pub(crate) struct Waiting {
     pub(crate) id: ApprovalId,
-    /// Of its session.
+    /// Of the turn, also if one of its descendants asks.
     input: Value,
     prompt: String,
     value: Value,
@@ -40,6 +40,19 @@ fn small(view: &impl Read, stored: Option<machine::Value>) -> Value {
     stored.and_then(|stored| serde_json::from_slice(&view.content(&stored)?).ok()).unwrap_or_default()
 }
 
+/// The prompt and the value of an approval.
+fn shown(view: &impl Read, ApprovalId { session, step, question }: ApprovalId) -> Option<(String, Value)> {
+    if let Some(seq) = question {
+        let EventData::WaitOpened(wait) = view.event(session, seq)?.data else { return None };
+        return Some((wait.title, small(view, wait.value)));
+    }
+    let definition = view.definition(view.session(session)?.definition)?;
+    let values = Values::new(view, session, &definition);
+    let tool = values.call_around(step).ok().flatten().map(|(_, tool, _)| format!("the tool {tool}"));
+    let value = values.within(VALUE_BYTES_MAX).output(values.to_approve(step)).unwrap_or_default();
+    Some((tool.unwrap_or_else(|| format!("the step {}", values.path(step))), value))
+}
+
 impl WaitingTurns {
     /// For the session that has the conversation.
     pub(crate) fn read(view: &impl Read, session: &SessionRow) -> Self {
@@ -56,8 +69,7 @@ impl WaitingTurns {
     fn add(&mut self, view: &impl Read, session: SessionId) {
         let Some(row) = view.session(session) else { return };
         let Some(definition) = view.definition(row.definition) else { return };
-        let (values, input) =
-            (Values::new(view, session, &definition), small(view, view.value(session, Seq(0))));
+        let input = small(view, view.value(session, Seq(0)));
         let open = open_approvals(view, session, &definition);
         if open.is_empty() {
             let last = (row.next_seq.0.saturating_sub(LOOKBACK)..row.next_seq.0).rev();
@@ -68,24 +80,9 @@ impl WaitingTurns {
                 });
             self.decided.push((input.clone(), decision.unwrap_or_default()));
         }
-        for (step, question) in open.into_iter().take(LISTED_MAX) {
-            let (prompt, value) = match question
-                .and_then(|seq| view.event(session, seq))
-                .map(|event| event.data)
-            {
-                Some(EventData::WaitOpened(wait)) => (wait.title, small(view, wait.value)),
-                _ => {
-                    let tool = values
-                        .call_around(step)
-                        .ok()
-                        .flatten()
-                        .map(|(_, tool, _)| format!("the tool {tool}"));
-                    let value =
-                        values.within(VALUE_BYTES_MAX).output(values.to_approve(step)).unwrap_or_default();
-                    (tool.unwrap_or_else(|| format!("the step {}", values.path(step))), value)
-                }
-            };
+        for (session, step, question) in open.into_iter().take(LISTED_MAX) {
             let id = ApprovalId { session, step, question };
+            let Some((prompt, value)) = shown(view, id) else { continue };
             self.approvals.push(Waiting { id, input: input.clone(), prompt, value });
         }
     }

@@ -1,4 +1,5 @@
-//! A turn that waits for a person gives up its conversation, so that later messages do not wait behind it.
+//! A turn that waits for a person, be it through a child, gives up its conversation, so that later messages do not wait
+//! behind it.
 //!
 //! Such a session keeps a place in the line of the lock, at which its turn never comes. Once it has work again, that is
 //! held back until it has the lock. So the turns of a conversation may overlap, but no two of them work at once. No
@@ -11,20 +12,22 @@ use alloc::{format, string::String, vec::Vec};
 use ids::{Seq, SessionId, StepId, Timestamp};
 
 use crate::{
-    Approval, Decision, Definition, Feature, Key, NodeKind, QueuedRow, Read, Row, StepStatus, Tables, Wait,
-    conversation_lock, session::update::Update,
+    Approval, Decision, Definition, Feature, Key, NodeKind, OpenWait, QueuedRow, Read, Row, SessionRow,
+    SessionStatus, StepStatus, Tables, Wait, conversation_lock, session::update::Update,
 };
 
 /// How the `by` of a withdrawal begins. That of a person's decision is the name of a tenant, which has no spaces.
 const WITHDRAWN_BY: &str = "later turn ";
+/// Number of a turn's descendants, the nearest first, among which approvals are looked for.
+const DESCENDANTS_READ_MAX: usize = 256;
 
 impl QueuedRow {
     /// The place of a session that has given up its conversation, and does not need it yet.
     pub const ASIDE: Timestamp = Timestamp(u64::MAX);
 }
 
-/// A step that waits for approval, or a task and the event with its question.
-pub type OpenApproval = (StepId, Option<Seq>);
+/// A session with its step that waits for approval, or with its task and the event with that one's question.
+pub type OpenApproval = (SessionId, StepId, Option<Seq>);
 
 impl Approval {
     /// The rejection with which the session `by` withdraws an approval of an earlier turn.
@@ -46,20 +49,40 @@ impl Approval {
     }
 }
 
-/// What people have yet to decide for a session.
+/// What people have yet to decide for a session, and then for the descendants that it waits for.
 pub fn open_approvals(tables: &impl Read, session: SessionId, definition: &Definition) -> Vec<OpenApproval> {
+    let (mut open, mut descendants) = own_approvals(tables, session, definition);
+    for next in 0..DESCENDANTS_READ_MAX {
+        let Some(&id) = descendants.get(next) else { break };
+        let Some(definition) = tables.session(id).and_then(|row| tables.definition(row.definition)) else {
+            continue;
+        };
+        let (approvals, children) = own_approvals(tables, id, &definition);
+        open.extend(approvals);
+        descendants.extend(children);
+    }
+    open
+}
+
+/// The open approvals of one session, and the children that it waits for.
+fn own_approvals(
+    tables: &impl Read,
+    session: SessionId,
+    definition: &Definition,
+) -> (Vec<OpenApproval>, Vec<SessionId>) {
     let [from, to] = [session, session.successor()].map(|id| Key::Pending(id, StepId::default()));
-    let mut open = Vec::new();
+    let (mut open, mut children) = (Vec::new(), Vec::new());
     for (key, _) in tables.scan(&from, &to, usize::MAX) {
         let Key::Pending(_, step) = key else { continue };
         let Some(row) = tables.step(session, step) else { continue };
         let is_approval = matches!(definition.node(step.node).kind, NodeKind::Wait(Wait::Approval { .. }));
         if is_approval && row.status == StepStatus::Waiting {
-            open.push((step, None));
+            open.push((session, step, None));
         }
-        open.extend(row.questions().map(|question| (step, Some(question.opened))));
+        open.extend(row.questions().map(|question| (session, step, Some(question.opened))));
+        children.extend(row.waits.iter().filter_map(OpenWait::awaited_child).chain(row.detail.child()));
     }
-    open
+    (open, children)
 }
 
 /// Sessions that have given up a conversation: up to `limit` that wait for it again, and as many that do not yet.
@@ -98,16 +121,37 @@ impl<T: Tables> Update<'_, T> {
         }
         // A start can also name the lock by its key, and give it a time that it is held for.
         let is_plain = self.row.admission.lock.as_ref().is_some_and(|lock| lock.hold_ms == 0);
-        if self.row.active > 0
-            || !is_plain
-            || !self.tables.shard().has(Feature::Turns)
-            || open_approvals(&*self.tables, self.id, &self.definition).is_empty()
-        {
+        if self.row.active > 0 || !is_plain || !self.tables.shard().has(Feature::Turns) {
+            return false;
+        }
+        // Otherwise a large tree would be read again whenever one of its sessions ends.
+        let open = if self.row.account.running_children == 0 {
+            open_approvals(&*self.tables, self.id, &self.definition)
+        } else {
+            own_approvals(&*self.tables, self.id, &self.definition).0
+        };
+        if open.is_empty() {
             return false;
         }
         self.update_lock(|row| row.holders -= 1);
         self.put_place(QueuedRow::ASIDE);
         true
+    }
+
+    /// For a child that waits: has the turn at the root of its tree look whether it can step aside.
+    pub(crate) fn notify_turn(&mut self) {
+        if self.row.status != SessionStatus::Waiting || self.row.parent().is_none() {
+            return;
+        }
+        let is_idle_turn = |row: &SessionRow| {
+            row.conversation().is_some() && row.active == 0 && row.account.running_children == 0
+        };
+        if let Some((id, root)) = self.row.superiors(&*self.tables).pop()
+            && is_idle_turn(&root)
+            && self.tables.shard().has(Feature::Turns)
+        {
+            self.notify(id);
+        }
     }
 
     /// For a session that has work: takes its conversation back, or gets in line. Returns whether it has to wait.

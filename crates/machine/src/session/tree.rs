@@ -52,6 +52,13 @@ fn reconcile<T: Tables>(tables: &mut T, now: Timestamp, id: SessionId, effects: 
         return;
     }
     follow_ancestors(tables, now, id, effects);
+    if row.conversation().is_some()
+        && let Ok(mut update) = Update::load(tables, now, id, effects)
+        && update.place_aside().is_none()
+        && update.step_aside()
+    {
+        update.finish();
+    }
     let is_stuck =
         |row: &Arc<SessionRow>| row.tree.as_ref().is_some_and(|tree| tree.holds && tree.paused.is_none());
     let Some(row) = tables.session(id).filter(is_stuck) else { return };

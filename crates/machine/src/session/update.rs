@@ -96,6 +96,7 @@ impl<'a, T: Tables> Update<'a, T> {
         }
         self.row.updated_at = self.now;
         account::close(self.tables, self.now, &mut self.row);
+        self.notify_turn();
         self.effects.push(Effect::Appended {
             session: self.id,
             next: self.row.next_seq,

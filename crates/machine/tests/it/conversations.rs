@@ -259,11 +259,30 @@ impl Shard {
         self.resolve(Resolution::Waiting { closed: vec![] }).unwrap();
     }
 
+    /// Lets the working task wait for a new child, which runs the same workflow.
+    fn call(&mut self, unique: u128) {
+        let (name, kind) = ("call".into(), machine::WaitKind::Child(session(unique)));
+        let wait = machine::NewWait { name, kind, for_ms: 0, title: "w".into(), value: None, role: None };
+        let child = Some(machine::ChildStart {
+            session: session(unique),
+            workflow: "w".into(),
+            version: 0,
+            definition: self.definition,
+            input: "{}".into(),
+            labels: vec![],
+            branch: 7,
+            budget: None,
+        });
+        let waiting = self.resolving(Resolution::Waiting { closed: vec![] });
+        self.resolve(Resolution::Opened(Box::new(machine::Opening { wait, child }))).unwrap();
+        self.run(waiting).unwrap();
+    }
+
     fn withdraw(&mut self, unique: u128, by: u128) -> Result<Outcome, Refusal> {
         let definition = self.tables.definition(self.definition).unwrap();
-        let (step, question) = machine::open_approvals(&self.tables, session(unique), &definition)[0];
+        let (asking, step, question) = machine::open_approvals(&self.tables, session(unique), &definition)[0];
         let approval = machine::Approval::withdrawal(session(by), question, "never mind".into());
-        self.run(Command::Approve { session: session(unique), step: Some(step), approval })
+        self.run(Command::Approve { session: asking, step: Some(step), approval })
     }
 
     fn unfinished(&self) -> Vec<SessionId> {
@@ -302,6 +321,26 @@ fn a_turn_that_waits_for_a_person_lets_others_pass_and_then_goes_first() {
     }
     let is_of_lock = |key: &Key| matches!(key, Key::Lock(..) | Key::LockPlace(..) | Key::Queued(_));
     assert_eq!(shard.tables.iter().filter(|(key, _)| is_of_lock(key)).count(), 0);
+}
+
+#[test]
+fn a_turn_lets_others_pass_while_its_descendant_waits_for_a_person() {
+    let mut shard = Shard::with_workflow(TASK);
+    shard.start(1);
+    shard.start(2);
+    shard.call(11);
+    shard.call(12);
+    assert_eq!((shard.working(), shard.unfinished()), (vec![session(12)], vec![]));
+    shard.ask();
+    assert_eq!((shard.working(), shard.unfinished()), (vec![session(2)], vec![session(1)]));
+
+    shard.withdraw(1, 2).unwrap();
+    assert_eq!(shard.working(), [session(2), session(12)]);
+    // The end of its child gives the turn work, for which it needs the conversation.
+    shard.run(Command::Cancel { session: session(11), reason: String::new() }).unwrap();
+    assert_eq!(shard.working(), [session(2)]);
+    shard.resolve(shard.reply("1".into())).unwrap();
+    assert_eq!(shard.working(), [session(1)]);
 }
 
 #[test]

@@ -20,7 +20,7 @@ const LOOKBACK: u64 = 256;
 /// An approval that a turn waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ApprovalId {
-    /// The turn.
+    /// The turn, or its descendant.
     pub session: SessionId,
     /// The step that waits.
     pub step: StepId,
@@ -74,7 +74,7 @@ fn state_for(view: &impl Read, id: TaskId) -> Option<String> {
     }
 }
 
-/// Lets the session `by` reject an approval of another turn of its conversation.
+/// Lets the session `by` reject an approval of another turn of its conversation, or of a descendant of that.
 ///
 /// Returns whether it has done so, now or before: not if a person has decided first. `None` if that is unknown.
 pub async fn withdraw(group: &Group, by: SessionId, id: ApprovalId, reason: &str) -> Option<bool> {
@@ -82,7 +82,9 @@ pub async fn withdraw(group: &Group, by: SessionId, id: ApprovalId, reason: &str
     let approval = Approval::withdrawal(by, id.question, reason.to_owned());
     let is_neighbour = {
         let view = group.latest();
-        let sessions = view.session(by).zip(view.session(id.session));
+        let turn =
+            view.session(id.session).map(|row| row.superiors(&view).pop().map_or(row, |(_, root)| root));
+        let sessions = view.session(by).zip(turn);
         view.check().ok()?;
         sessions.is_some_and(|(own, other)| {
             own.conversation().is_some()
