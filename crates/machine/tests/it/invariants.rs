@@ -21,7 +21,7 @@ pub(crate) struct Change<'a> {
 }
 
 /// All invariants.
-pub(crate) const INVARIANTS: [fn(&Change<'_>); 23] = [
+pub(crate) const INVARIANTS: [fn(&Change<'_>); 24] = [
     ledger::the_ledger_counts_what_the_events_say,
     ledger::cells_calls_and_spend_agree,
     ledger::clocks_run_while_there_is_work,
@@ -38,6 +38,7 @@ pub(crate) const INVARIANTS: [fn(&Change<'_>); 23] = [
     referenced_definitions_exist,
     namespaces_match_their_records,
     queueing::locks_match_their_sessions,
+    queueing::a_turn_has_its_conversation_while_it_works,
     queueing::the_first_in_line_goes_first,
     queueing::no_lock_is_taken_beyond_its_limit,
     queueing::a_replacement_cancels_its_predecessor,
@@ -77,6 +78,13 @@ impl Change<'_> {
 
     fn definition(&self, session: SessionId) -> std::sync::Arc<Definition> {
         self.after.definition(self.after.session(session).unwrap().definition).unwrap()
+    }
+
+    /// Whether this command has given out work that an earlier one had held back.
+    fn releases(&self, work: &machine::Work) -> bool {
+        let is_ready = |row: StepRow| row.status == StepStatus::Ready;
+        self.before.step(work.session, work.step).is_some_and(is_ready)
+            && matches!(self.before.get(&Key::Pending(work.session, work.step)), Some(Row::Pending(row)) if !row.work)
     }
 
     /// Whether this command imported the session.
@@ -172,7 +180,7 @@ fn fencing_tokens_are_never_reused(change: &Change<'_>) {
             let was_dispatched =
                 matches!(before.status, StepStatus::Ready | StepStatus::Failed | StepStatus::Canceled);
             assert!(
-                !was_dispatched || work.dispatch > before.dispatch,
+                !was_dispatched || change.releases(work) || work.dispatch > before.dispatch,
                 "{work:?} reuses a token: {before:?}"
             );
         }
@@ -244,6 +252,10 @@ fn no_step_starts_beyond_a_session_limit(change: &Change<'_>) {
             limits.cost_microusd == 0 || cost < limits.cost_microusd,
             "{work:?} exceeds a limit: {row:?}"
         );
+        // Its timer may come after the one that has freed its conversation, and then recalls the work.
+        if change.releases(work) {
+            continue;
+        }
         let deadline = row.began_at().plus_millis(limits.duration_ms);
         assert!(limits.duration_ms == 0 || change.input.now < deadline, "{work:?} exceeds a limit: {row:?}");
     }

@@ -2,16 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ids::Seq;
+use ids::{Seq, StepId};
 use machine::{
-    Command, IfLocked, Key, LockRow, MemoryTables, Outcome, QueuedRow, Read as _, Resolution, Row,
-    SessionStatus, StepDetail, TimerKind,
+    Command, Feature, IfLocked, Key, LockRow, MemoryTables, Outcome, QueuedRow, Read as _, Resolution, Row,
+    SessionStatus, StepDetail, StepStatus, TimerKind, open_approvals,
 };
 
 use super::Change;
 
-/// Every session that has begun and needs a lock holds it until it ends, and for as long as it asked for. Every queued
-/// one has a time or a place in line, and no lock is free while a session waits for it.
+/// Every session that has begun and needs a lock holds it until it ends, and for as long as it asked for, unless it is
+/// a turn that has stepped aside. Every queued one has a time or a place in line, and no lock is free while a session
+/// waits for it.
 pub(super) fn locks_match_their_sessions(change: &Change<'_>) {
     let after = change.after;
     let mut locks: BTreeMap<(String, String), LockRow> = BTreeMap::new();
@@ -22,11 +23,9 @@ pub(super) fn locks_match_their_sessions(change: &Change<'_>) {
             Some(Row::Queued(queued)) => Some(queued),
             _ => None,
         };
-        let may_step_aside = row.conversation().is_some() && row.next_scope.0 > 0 && !row.status.is_ended();
-        assert!(
-            may_step_aside || queued.is_some() == (row.status == SessionStatus::Queued),
-            "{id}: {queued:?}"
-        );
+        let is_turn = row.conversation().is_some() && row.next_scope.0 > 0 && !row.status.is_ended();
+        let is_aside = is_turn && queued.is_some_and(|queued| queued.place.is_some());
+        assert_eq!(queued.is_some(), is_aside || row.status == SessionStatus::Queued, "{id}: {queued:?}");
         if let Some(at) = queued.and_then(|queued| queued.timer) {
             assert!(after.get(&Key::Timer(at, *id, TimerKind::Start)).is_some(), "{id} has no timer");
         }
@@ -67,23 +66,58 @@ pub(super) fn locks_match_their_sessions(change: &Change<'_>) {
     assert!(locks.is_empty(), "locks without a row: {locks:?}");
 }
 
+/// A turn that lacks its conversation is given no work, and is in line if it has any. One that has its conversation
+/// has all its work given out, and does not only wait for a person.
+pub(super) fn a_turn_has_its_conversation_while_it_works(change: &Change<'_>) {
+    let after = change.after;
+    for (key, row) in after.iter() {
+        let (Key::Session(id), Row::Session(row)) = (key, row) else { continue };
+        if row.conversation().is_none() || row.next_scope.0 == 0 || row.status.is_ended() {
+            continue;
+        }
+        let place =
+            if let Some(Row::Queued(queued)) = after.get(&Key::Queued(*id)) { queued.place } else { None };
+        let [from, to] = [*id, id.successor()].map(|id| Key::Pending(id, StepId::default()));
+        for entry in after.scan(&from, &to, usize::MAX) {
+            let (Key::Pending(_, step), Row::Pending(pending)) = entry else { continue };
+            if after.step(*id, step).unwrap().status == StepStatus::Ready {
+                assert_eq!(pending.work, place.is_none(), "{id} {step}, at {place:?}");
+                assert_ne!(place, Some(QueuedRow::ASIDE), "{id} {step} waits forever");
+            }
+        }
+        let may_step_aside = after.shard().has(Feature::Turns)
+            && row.admission.lock.as_ref().is_some_and(|lock| lock.hold_ms == 0);
+        let only_asks = row.active == 0 && !open_approvals(after, *id, &change.definition(*id)).is_empty();
+        assert!(
+            if place.is_some() { may_step_aside } else { !(may_step_aside && only_asks) },
+            "{id}: {place:?}"
+        );
+    }
+}
+
 /// Whoever gets a lock after waiting has come before all that still wait for it.
 pub(super) fn the_first_in_line_goes_first(change: &Change<'_>) {
     let line = |tables: &MemoryTables| {
         let places = tables.iter().filter_map(|(key, _)| match key {
-            // A turn that comes back to its conversation takes the place that it had at first.
-            Key::LockPlace(tenant, key, place, id) if tables.session(*id)?.next_scope.0 == 0 => {
+            Key::LockPlace(tenant, key, place, id) if *place != QueuedRow::ASIDE => {
                 Some((tenant.clone(), key.clone(), *place, *id))
             }
             _ => None,
         });
         places.collect::<BTreeSet<_>>()
     };
-    let (before, after) = (line(change.before), line(change.after));
-    let has_begun = |id| change.after.session(id).is_some_and(|row| row.next_scope.0 > 0);
-    for begun in before.difference(&after).filter(|(.., id)| has_begun(*id)) {
-        let waiting = after.iter().find(|of| (&of.0, &of.1) == (&begun.0, &begun.1));
-        assert!(waiting.is_none_or(|waiting| waiting > begun), "{begun:?} went before {waiting:?}");
+    let has_begun = |tables: &MemoryTables, id| tables.session(id).is_some_and(|row| row.next_scope.0 > 0);
+    let (before, mut after) = (line(change.before), line(change.after));
+    // A turn that comes back takes its first place, perhaps after this command has passed the lock on.
+    after.retain(|place| before.contains(place) || !has_begun(change.after, place.3));
+    // A turn in line can also end without the lock.
+    let got_lock = |id| {
+        let goes_on = change.after.session(id).is_some_and(|row| !row.status.is_ended());
+        has_begun(change.after, id) && (goes_on || !has_begun(change.before, id))
+    };
+    for first in before.difference(&after).filter(|(.., id)| got_lock(*id)) {
+        let waiting = after.iter().find(|of| (&of.0, &of.1) == (&first.0, &first.1));
+        assert!(waiting.is_none_or(|waiting| waiting > first), "{first:?} went before {waiting:?}");
     }
 }
 
