@@ -39,6 +39,7 @@ impl Reads {
         let mut steps = pending(&view, id, from, STEPS_MAX + 1);
         let next_cursor = steps.get(STEPS_MAX).map(StepId::to_string);
         steps.truncate(STEPS_MAX);
+        let queued = queued_for(&view, id, &row);
         for step in steps {
             let Some(step_row) = view.step(id, step) else { continue };
             let in_flight = running.iter().find(|running| running.step == step);
@@ -47,6 +48,7 @@ impl Reads {
                 StepStatus::Ready if in_flight.is_none() && row.paused().is_some() => {
                     "the session to be resumed".to_owned()
                 }
+                StepStatus::Ready if in_flight.is_none() && queued.is_some() => "its conversation".to_owned(),
                 StepStatus::Ready => match in_flight.map(|work| (work.started_at, work.detail.as_str())) {
                     Some((None, detail)) if !detail.is_empty() => detail.to_owned(),
                     Some((Some(at), detail)) if !detail.is_empty() => format!("{detail}, since {at}"),
@@ -89,7 +91,6 @@ impl Reads {
                 |view: &_| questions::describe(view, (id, &definition), pending_step, &step_row, &mut room);
             pending_steps.extend(checked(&view, all)?);
         }
-        let queued = queued_for(&view, id, &row);
         let answer = unusable_answer(&view, id, &row);
         view.check().map_err(errors::storage)?;
         let mut summary = show::summary(id, row);
