@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use ids::Timestamp;
+use ids::{RegionId, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -62,6 +62,18 @@ pub const SEND: Endpoint<StartQuery, MessageRequest, Started> =
 pub fn in_header(authorization: &str) -> Option<&str> {
     let (scheme, token) = authorization.split_once(' ')?;
     token.trim().strip_prefix(PREFIX).filter(|_| scheme.eq_ignore_ascii_case("bearer"))
+}
+
+/// A token that ends with the region that has made it. Only that one may have its key.
+#[must_use]
+pub fn with_region(token: &str, region: RegionId) -> String {
+    format!("{token}.{}", region.0)
+}
+
+/// The region in the token of an `Authorization` header. It is not signed, and only tells a router where to go.
+#[must_use]
+pub fn region_in_header(authorization: &str) -> Option<RegionId> {
+    in_header(authorization)?.split('.').nth(2)?.parse().ok().map(RegionId)
 }
 
 /// What a token for a session or a conversation may do there.
@@ -150,7 +162,8 @@ pub struct ConversationTokenRequest {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ttl: Option<String>,
     /// What each message starts: a queue or an applied workflow, with any options but `id` and `conversation`. Its
-    /// `input` has the fields that a message cannot choose, such as the customer. The token's holder can read it.
+    /// `input` has the fields that a message cannot choose, such as the customer. A workflow's keys of budget and
+    /// fairness come only from those. The token's holder can read it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start: Option<StartRequest>,
 }
@@ -205,6 +218,12 @@ mod tests {
             assert!(operation.right().is_some_and(|right| !right.is_cluster_wide()), "{operation:?}");
         }
         assert_eq!(TokenRight::of(Operation::CreateSessionToken), None);
+    }
+
+    #[test]
+    fn only_the_token_of_a_page_names_a_region() {
+        let named = |token: &str| region_in_header(&format!("Bearer {}", with_region(token, RegionId(7))));
+        assert_eq!([named("orc_session_a.b"), named("a.b")], [Some(RegionId(7)), None]);
     }
 
     #[test]

@@ -27,6 +27,12 @@ pub enum Target {
 }
 
 impl Scope {
+    /// The fields of the input that no message can choose, if the token sends messages.
+    #[must_use]
+    pub fn fixed_input(&self) -> Option<Value> {
+        Some(self.start.as_ref()?["input"].as_object().cloned().unwrap_or_default().into())
+    }
+
     /// The rights that the maker of the token needs.
     pub(crate) fn needed_rights(&self) -> impl Iterator<Item = Right> {
         self.rights.iter().flat_map(|right| right.operations()).copied().filter_map(Operation::right)

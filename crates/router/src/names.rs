@@ -44,7 +44,11 @@ pub(crate) async fn send(
     if !matches!(operation, SetSchedule | PauseSchedule | ResumeSchedule | DeleteSchedule) {
         let nearest = router.scope(caller).nearest();
         let is_placed = !path.starts_with(SCHEDULES) && nearest.places_names();
-        let region = if is_placed { nearest } else { locate(router, caller, operation, path).await? };
+        let region = match region_of_token(router, caller) {
+            Some(region) => region,
+            None if is_placed => nearest,
+            None => locate(router, caller, operation, path).await?,
+        };
         let response = router.send(caller, region, request, RETRY_TIMEOUT).await?;
         return router.follow(caller, request, response).await;
     }
@@ -68,6 +72,12 @@ pub(crate) async fn send(
     Ok(response)
 }
 
+/// The region that has made the caller's token for a conversation. Without a witness, no other one knows its key.
+fn region_of_token<'a>(router: &'a Shared, caller: &Caller) -> Option<&'a Arc<Region>> {
+    let number = session_tokens::region_in_header(caller.authorization.as_ref()?.to_str().ok()?)?;
+    router.topology.region(number).ok()
+}
+
 /// The first region that has the name, or else the home.
 async fn locate<'a>(
     router: &'a Shared,
@@ -75,11 +85,8 @@ async fn locate<'a>(
     operation: Operation,
     path: &str,
 ) -> Result<&'a Arc<Region>, ApiError> {
-    // The token for a conversation is known only in the region that made it, and may not ask for its name.
-    let authorization = caller.authorization.as_ref().and_then(|value| value.to_str().ok());
-    if operation == Operation::CreateConversationToken
-        || authorization.and_then(session_tokens::in_header).is_some()
-    {
+    // Its messages take the conversation's lock, which is in the home.
+    if operation == Operation::CreateConversationToken {
         return Ok(router.scope(caller).home());
     }
     let key = (caller.id, path.to_owned());

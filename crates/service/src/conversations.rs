@@ -56,6 +56,11 @@ impl Conversations {
         Ok(ConversationPage { conversations, next_cursor, missing_regions: Vec::new() })
     }
 
+    /// Refuses a conversation that lives in another region, and names that one.
+    pub async fn check_region(&self, tenant: &str, name: &str) -> Result<()> {
+        self.names.locate(&name_of(tenant, name)).await.map(drop)
+    }
+
     /// A conversation.
     pub async fn get(&self, tenant: &str, name: &str) -> Result<Conversation> {
         let (group, row) = self.find(tenant, name).await?;

@@ -163,7 +163,9 @@ impl Tokens {
         }
         let malformed = || Reason::Malformed.because("it only begins like the token of a session");
         let decode = |part: &str| URL_SAFE_NO_PAD.decode(part).map_err(|_| malformed());
-        let (json, signature) = token.split_once('.').ok_or_else(malformed)?;
+        // A third part is for routers.
+        let mut parts = token.split('.');
+        let (json, signature) = parts.next().zip(parts.next()).ok_or_else(malformed)?;
         let (json, signature) = (decode(json)?, decode(signature)?);
         let claims: Claims = serde_json::from_slice(&json).map_err(|_| malformed())?;
         let expires = Timestamp(claims.expires);

@@ -177,6 +177,13 @@ async fn sessions_are_found_through_any_router_and_survive_the_loss_of_their_reg
     let events = resume(&"0".repeat(64)).await;
     assert_eq!((&*events[0].r#type, events[1].seq), ("reset", 0));
     assert_eq!(resume(&events[2].hash).await[0].seq, 2);
+
+    // These regions share no keys, so a page's message has to go where its token was made.
+    let chat = json!({"start": {"queue": "desk"}});
+    let (_, made) = of_eu.post("/v1/conversations/ann/token", Some("us"), &chat).await;
+    let message = reqwest::Client::new().post(of_eu.url("/v1/conversations/ann/messages"));
+    let sent = message.bearer_auth(made["token"].as_str().unwrap()).json(&json!({})).send().await.unwrap();
+    assert_eq!(sent.status(), StatusCode::CREATED);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use testkit::Cluster;
 
 use crate::{
-    fixture::TIMEOUT,
+    fixture::{Fixture, TIMEOUT},
     roles::{channel, node_with, token, with_token},
     tokens::router,
 };
@@ -132,4 +132,23 @@ async fn a_page_chats_through_a_router_and_any_node_of_a_cluster_without_credent
         assert_eq!(status(from_page(Method::GET, &stream(&turn), "orc_session_e30.e30")).await, 401);
         assert_eq!(status(from_page(Method::GET, &stream(&turn), "anything")).await, 403);
     }
+}
+
+#[tokio::test]
+async fn a_message_cannot_choose_its_budget_key() {
+    let node = Fixture::start("").await;
+    let limits = json!({"per": "{{ input.customer }}", "tokens": 9});
+    let steps = json!([{"id": "a", "task": {"queue": "desk", "input": "input"}}]);
+    let desk = json!({"name": "desk", "limits": limits, "steps": steps});
+    assert!(node.post("/v1/workflows", &desk).await.0.is_success());
+    let send = async |fixed: Value, input: Value| {
+        let start = json!({"start": {"workflow": "desk", "input": fixed}});
+        let (_, made) = node.post("/v1/conversations/ann/token", &start).await;
+        let url = format!("{}/v1/conversations/ann/messages", node.node.url());
+        from_page(Method::POST, &url, made["token"].as_str().unwrap()).json(&json!({"input": input}))
+    };
+    let refusal = field(send(Value::Null, json!({"customer": "bob"})).await, "detail").await;
+    assert!(refusal.contains("limits.per") && refusal.contains("cannot choose"), "{refusal}");
+    let id = field(send(json!({"customer": "ann"}), json!({"text": "Hi"})).await, "id").await;
+    assert_eq!(node.get(&format!("/v1/sessions/{id}")).await.1["budget_keys"], json!(["ann"]));
 }

@@ -68,6 +68,7 @@ pub(super) fn parse_start(
         fairness_weight: number(request.fairness_weight.into()),
         budget_key: request.budget_key,
         budget_period_ms: request.budget_period_ms,
+        fixed_input: None,
     };
     Ok(Start {
         workflow,

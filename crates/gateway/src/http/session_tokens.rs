@@ -6,6 +6,7 @@ use api::{
     ApiError, Result, Text, error, headers,
     session_tokens::{
         ConversationTokenRequest, MessageRequest, SessionToken, SessionTokenRequest, TokenRight, ttl_ms,
+        with_region,
     },
     sessions::{StartQuery, StartRequest, parse_id},
 };
@@ -52,6 +53,7 @@ pub(super) async fn for_conversation(
         ));
     }
     let start = start.map(|start| check_start(&caller.principal, &name, start)).transpose()?;
+    Box::pin(gateway.sessions.conversations.check_region(&caller.principal.tenant, &name)).await?;
     make(&gateway, &caller, Scope { target: Target::Conversation(name), rights, start }, ttl).await
 }
 
@@ -90,6 +92,7 @@ async fn make(
     let expires = gateway.tokens.admit_scope(caller, &scope, ttl_ms(ttl.as_deref())?)?;
     let key = gateway.token_store.signing_key(expires).await?;
     let token = gateway.tokens.sign(caller, (scope, expires), &key)?;
+    let token = with_region(&token, gateway.node.identity().region);
     let made = SessionToken { token, expires_at: Text(expires) };
     Ok(([(header::CACHE_CONTROL, "no-store")], Json(made)).into_response())
 }

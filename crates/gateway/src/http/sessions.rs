@@ -139,6 +139,7 @@ pub(super) fn parse_start(caller: &Principal, headers: &HeaderMap, body: Body) -
         fairness_weight: number("fairness_weight", body.fairness_weight)?,
         budget_key: body.budget_key,
         budget_period_ms: number("budget_period_ms", body.budget_period_ms)?,
+        fixed_input: caller.scope.as_ref().and_then(|scope| scope.fixed_input()).map(Box::new),
     };
     let key = idempotency_key(headers)?;
     Ok(Start {

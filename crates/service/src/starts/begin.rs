@@ -3,6 +3,7 @@
 use api::{ApiError, Result, budget_keys::check_key, error};
 use ids::Timestamp;
 use machine::{Admission, IfLocked, KeyLimits, Lock, Priority, limits};
+use serde_json::Value;
 
 use crate::{conversations::check_name, times::parse_time};
 
@@ -23,6 +24,7 @@ pub struct Begin {
     pub(super) fairness_weight: Option<u32>,
     pub(super) budget_key: Option<String>,
     pub(super) budget_period_ms: Option<u64>,
+    pub(super) fixed_input: Option<Box<Value>>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -50,6 +52,8 @@ pub struct BeginFields {
     pub fairness_weight: Option<u64>,
     pub budget_key: Option<String>,
     pub budget_period_ms: Option<u64>,
+    /// If the holder of a conversation's token sends the start: the part of the input that the token fixes.
+    pub fixed_input: Option<Box<Value>>,
 }
 
 impl BeginFields {
@@ -106,6 +110,7 @@ impl BeginFields {
             fairness_weight: weight,
             budget_key: self.budget_key,
             budget_period_ms: self.budget_period_ms,
+            fixed_input: self.fixed_input,
         })
     }
 }

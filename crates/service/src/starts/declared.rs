@@ -107,12 +107,25 @@ impl Starts {
             let if_locked = named.map(|named| named.if_locked).filter(|given| *given != IfLocked::Wait);
             begin.lock = Some(Lock { key, if_locked: if_locked.unwrap_or(lock.if_locked), ..lock.clone() });
         }
+        // The holder of a token must not choose whose turns and whose budget it uses.
+        let fixed = start.begin.fixed_input.as_ref().map(|input| json!({"input": input}));
+        let variables = fixed.as_ref().unwrap_or(&variables);
+        let explained = |mut refusal: ApiError| {
+            if fixed.is_some() && refusal.code == error::INVALID_START {
+                refusal
+                    .detail
+                    .push_str("; a message cannot choose this key: put its fields into the token's `input`");
+            }
+            refusal
+        };
         if let Some((key, weight)) = admission.fairness.as_ref().filter(|_| begin.fairness_key.is_empty()) {
-            begin.fairness_key = self.render_key(tenant, "fairness.key", key, &variables).await?;
+            begin.fairness_key =
+                self.render_key(tenant, "fairness.key", key, variables).await.map_err(explained)?;
             begin.fairness_weight = *weight;
         }
         if let Some(per) = per.filter(|_| begin.budget_key.is_none()) {
-            begin.budget_key = Some(self.render_key(tenant, "limits.per", per, &variables).await?);
+            begin.budget_key =
+                Some(self.render_key(tenant, "limits.per", per, variables).await.map_err(explained)?);
         }
         Ok(begin)
     }

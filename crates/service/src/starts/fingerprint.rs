@@ -83,6 +83,7 @@ fn admission(begin: &Begin) -> String {
         fairness_weight,
         budget_key: _,
         budget_period_ms: _,
+        fixed_input: _,
     } = begin;
     let weight = fairness_weight.map(|weight| format!("{weight} ")).unwrap_or_default();
     let hold_ms = lock.as_ref().map_or(0, |lock| lock.hold_ms);
