@@ -99,7 +99,7 @@ pub struct StreamItem {
     /// For `approval_requested`: when it times out.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub until: Option<String>,
-    /// For `approval_decided`: `approve`, `edit` or `reject`.
+    /// For `approval_decided`: `approve`, `edit` or `reject`, or without a decision `expired` or `canceled`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub decision: Option<String>,
 }

@@ -194,11 +194,7 @@ impl<R: Read> Values<'_, R> {
     }
 
     /// The result of a tool call, as the model sees it.
-    ///
-    /// # Errors
-    ///
-    /// Part of it is missing.
-    pub fn result(&self, scope: ScopeId) -> Result<ToolResult, Error> {
+    fn result(&self, scope: ScopeId) -> Result<ToolResult, Error> {
         let failed = self.view.scope(self.session, scope).is_some_and(|row| row.failed.is_some());
         let mut output: Vec<u8> = Vec::new();
         let mut sink = |chunk: Vec<u8>| {

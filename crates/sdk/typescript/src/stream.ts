@@ -35,7 +35,8 @@ export type StreamItem =
         value?: string;
         until?: string;
       })
-  | (Fact & { type: "approval_decided"; decision: "approve" | "edit" | "reject" })
+  /** Ends each `approval_requested`, also one that nobody has decided. */
+  | (Fact & { type: "approval_decided"; decision: "approve" | "edit" | "reject" | "expired" | "canceled" })
   /** The last item. */
   | { id: string; type: "ended"; status: "completed" | "failed" | "canceled" };
 

@@ -17,6 +17,8 @@ pub(super) struct Cursor {
     pub(super) hash: String,
     /// If the client has only the first entries of that event: how many. Otherwise 0.
     pub(super) taken: usize,
+    /// The event of the oldest approval that is open before the [unfinished](Self::unfinished) event.
+    pub(super) oldest_approval: Option<Seq>,
     /// Those of which the client has text that is not committed.
     pub(super) shown: BTreeMap<Source, Shown>,
     /// Whether the client has the item `ended`.
@@ -44,6 +46,8 @@ pub(super) struct Mark {
     pub(super) digest: Digest,
     /// As in [`Cursor`].
     pub(super) taken: usize,
+    /// As in [`Cursor`].
+    pub(super) oldest_approval: Option<Seq>,
 }
 
 /// What a client has of one dispatch of a source.
@@ -90,8 +94,8 @@ impl Cursor {
     }
 
     /// Moves on to a mark.
-    pub(super) fn pass(&mut self, Mark { seq, digest, taken }: Mark) {
-        self.taken = taken;
+    pub(super) fn pass(&mut self, Mark { seq, digest, taken, oldest_approval }: Mark) {
+        (self.taken, self.oldest_approval) = (taken, oldest_approval);
         self.next = Seq(seq.0 + 1);
         self.hash = digest.to_string();
         self.hash.truncate(HASH_DIGITS);
@@ -103,6 +107,10 @@ impl Cursor {
         let mut parts = id.split('_');
         let (next, hash) = parts.next()?.split_once('-')?;
         let (hash, taken) = hash.split_once('-').unwrap_or((hash, "0"));
+        let (taken, oldest_approval) = match taken.split_once('-') {
+            Some((taken, oldest)) => (taken, Some(Seq(oldest.parse().ok()?))),
+            None => (taken, None),
+        };
         let taken = taken.parse().ok()?;
         let (next, hash) = (Seq(next.parse().ok()?), hash.to_owned());
         let digits = if next == Seq(0) { 0 } else { HASH_DIGITS };
@@ -111,7 +119,9 @@ impl Cursor {
         }
         let shown: BTreeMap<Source, Shown> = parts.map(parse_step).collect::<Option<_>>()?;
         // Beside the live steps, there may be one that is being committed.
-        (shown.len() <= LIVE_STEPS_MAX + 1).then_some(Self { next, hash, taken, shown, is_ended })
+        let is_valid = shown.len() <= LIVE_STEPS_MAX + 1;
+        let cursor = Self { next, hash, taken, oldest_approval, shown, is_ended };
+        (is_valid && oldest_approval.is_none_or(|oldest| oldest < cursor.unfinished())).then_some(cursor)
     }
 }
 
@@ -132,8 +142,11 @@ fn parse_step(text: &str) -> Option<(Source, Shown)> {
 impl fmt::Display for Cursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}-{}", self.next, self.hash)?;
-        if self.taken > 0 {
+        if self.taken > 0 || self.oldest_approval.is_some() {
             write!(f, "-{}", self.taken)?;
+        }
+        if let Some(oldest) = self.oldest_approval {
+            write!(f, "-{oldest}")?;
         }
         for (Source { step, call }, Shown { dispatch, run, text, checksum, side }) in &self.shown {
             write!(f, "_{step}-{dispatch}-{run:x}-{text}-{checksum:x}-{side}")?;
@@ -153,12 +166,15 @@ mod tests {
     fn an_id_has_the_whole_cursor() {
         let mut cursor = Cursor::default();
         assert_eq!(Cursor::parse(&cursor.to_string()), Some(cursor.clone()));
-        cursor.pass(Mark { seq: Seq(4), digest: Digest::default(), taken: 2 });
+        for (taken, oldest_approval) in [(2, None), (0, Some(Seq(4))), (2, Some(Seq(3)))] {
+            cursor.pass(Mark { seq: Seq(4), digest: Digest::default(), taken, oldest_approval });
+            assert_eq!(Cursor::parse(&cursor.to_string()), Some(cursor.clone()));
+        }
         cursor.shown.entry(Source::default()).or_default().add_text("né");
         cursor.shown.entry(Source { call: 0xab, ..Source::default() }).or_default().add_text("x");
         cursor.is_ended = true;
         assert_eq!(Cursor::parse(&cursor.to_string()), Some(cursor));
-        for id in ["", "5", "5-", "5-0000000g", "0-_0.0-1", "0-_0.0-1-0-0-0-x"] {
+        for id in ["", "5", "5-", "5-0000000g", "5-00000000-0-5", "0-_0.0-1", "0-_0.0-1-0-0-0-x"] {
             assert_eq!(Cursor::parse(id), None, "{id}");
         }
     }

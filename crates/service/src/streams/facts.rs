@@ -1,9 +1,9 @@
 //! What an event tells a stream beside the end of a dispatch: the saved answers of tasks, tools and approvals.
 
-use api::{ApiError, Result, Text, error, sessions::Shown, stream::StreamItem};
+use api::{Result, Text, sessions::Shown, stream::StreamItem};
 use engine::values::Values;
 use ids::{ScopeId, Seq, SessionId, StepId, Timestamp};
-use machine::{Definition, Event, EventData, Feature, NodeKind, PartItem, Read, ScopeKind, WaitKind};
+use machine::{Definition, Event, EventData, PartItem, Read, ScopeKind, StepStatus, WaitKind};
 use providers::{Redactor, Turn};
 use tokio::task::block_in_place;
 
@@ -18,8 +18,6 @@ use crate::{
 
 /// Maximum size of the value of an approval in its item. Part of a value would mislead, so a larger one is left out.
 const VALUE_BYTES_MAX: usize = 64 << 10;
-/// How many events may lie between the failure of a step and that of the tool call around it.
-const FAILURE_DISTANCE_MAX: u64 = 32;
 
 pub(super) struct Facts<'a, R> {
     pub(super) rows: &'a R,
@@ -33,13 +31,13 @@ struct ToolCall {
     agent: StepId,
     scope: ScopeId,
     block: u16,
-    place: u16,
 }
 
 impl<'a, R: Read> Facts<'a, R> {
-    /// The entries of an event about a step.
-    pub(super) fn of(&self, event: &Event, step: StepId) -> Result<Vec<Entry>> {
-        let items = match &event.data {
+    /// The entries of an event.
+    pub(super) fn of(&self, event: &Event) -> Result<Vec<Entry>> {
+        let Some(step) = event.step else { return Ok(Vec::new()) };
+        let items: Vec<StreamItem> = match &event.data {
             EventData::ResultSaved { saved, .. } => {
                 let shown = saved.items().iter().filter(|item| !item.hidden);
                 return Ok(shown.map(|item| self.saved(step, item)).collect());
@@ -55,8 +53,10 @@ impl<'a, R: Read> Facts<'a, R> {
                 });
                 called.collect()
             }
-            EventData::StepCompleted { .. } | EventData::StepSkipped => self.result(self.ended_by(step))?,
-            EventData::ItemFailed { index } => self.result(self.failed_before(event.seq, step, *index))?,
+            EventData::StepCompleted { .. } | EventData::StepSkipped => {
+                Vec::from_iter(self.result(self.ended_by(event, step)))
+            }
+            EventData::ItemFailed { .. } => Vec::from_iter(self.result(self.failed_before(event.seq, step))),
             EventData::WaitStarted { until } if self.values().is_approval(step) => {
                 let mut room = VALUE_BYTES_MAX;
                 let shown =
@@ -82,10 +82,6 @@ impl<'a, R: Read> Facts<'a, R> {
             }
             _ => Vec::new(),
         };
-        // A node of release 0.4 could not resume a stream between two items of one event.
-        if items.is_empty() || !self.rows.shard().has(Feature::PartItems) {
-            return Ok(Vec::new());
-        }
         Ok(items.into_iter().map(|item| Entry::Fact(Box::new(item))).collect())
     }
 
@@ -137,49 +133,52 @@ impl<'a, R: Read> Facts<'a, R> {
     fn calls_around(&self, step: StepId) -> Vec<ToolCall> {
         let values = self.values();
         let calls = values.scopes(step.scope).filter_map(|(scope, row)| {
-            let ScopeKind::Call { place, .. } = row.kind else { return None };
-            Some(ToolCall { agent: row.parent?, scope, block: row.block, place })
+            let agent = row.parent.filter(|_| matches!(row.kind, ScopeKind::Call { .. }))?;
+            Some(ToolCall { agent, scope, block: row.block })
         });
         calls.collect()
     }
 
-    /// The tool call whose result is the output of a step.
-    fn ended_by(&self, step: StepId) -> Option<ToolCall> {
-        if step.scope == ScopeId(0) {
+    /// The tool call whose last step has ended with an event. With `after`, several steps may be the last.
+    fn ended_by(&self, event: &Event, step: StepId) -> Option<ToolCall> {
+        let has_no_successor =
+            |node: u16| self.definition.nodes.get(usize::from(node)).is_some_and(|node| node.next.is_empty());
+        if step.scope == ScopeId(0) || !has_no_successor(step.node) {
             return None;
         }
         let call = self.calls_around(step).into_iter().find(|call| call.scope == step.scope)?;
-        (self.definition.blocks.get(usize::from(call.block))?.nodes.last() == Some(&step.node))
-            .then_some(call)
+        let nodes = self.definition.blocks.get(usize::from(call.block))?.nodes.iter().copied();
+        let mut others = nodes.filter(|node| *node != step.node && has_no_successor(*node));
+        others.all(|node| self.was_done_before(event, StepId::new(step.scope, node))).then_some(call)
     }
 
-    /// The tool call that an `ItemFailed` is about. That event has no turn, but follows the failure of a step inside.
-    fn failed_before(&self, seq: Seq, agent: StepId, index: u32) -> Option<ToolCall> {
-        if !matches!(self.definition.nodes.get(usize::from(agent.node))?.kind, NodeKind::Agent { .. }) {
-            return None;
-        }
-        let earlier = (seq.0.saturating_sub(FAILURE_DISTANCE_MAX)..seq.0).rev();
-        let steps = earlier.filter_map(|seq| self.rows.event(self.id, Seq(seq))?.step);
-        steps
-            .flat_map(|step| self.calls_around(step))
-            .find(|call| call.agent == agent && u32::from(call.place) == index)
+    /// Whether a step had completed or been skipped before an event. The commands of one entry have the same time.
+    fn was_done_before(&self, event: &Event, step: StepId) -> bool {
+        let row = self.rows.step(self.id, step);
+        let done = row.filter(|row| matches!(row.status, StepStatus::Completed | StepStatus::Skipped));
+        let later = (event.seq.0 + 1..).map_while(|seq| self.rows.event(self.id, Seq(seq)));
+        done.and_then(|row| row.ended_at).is_some_and(|at| at <= event.at)
+            && later.take_while(|later| later.at == event.at).all(|later| later.step != Some(step))
     }
 
-    fn result(&self, call: Option<ToolCall>) -> Result<Vec<StreamItem>> {
-        let (Some(ToolCall { agent, scope, block, .. }), values) = (call, self.values()) else {
-            return Ok(Vec::new());
-        };
-        let unreadable = |problem| {
-            ApiError::new(error::INTERNAL, format!("the result of a tool of step {agent}: {problem}"))
-        };
-        let result = values.result(scope).map_err(unreadable)?;
+    /// The tool call that an `ItemFailed` is about. That event has no turn, but directly follows the failure of a step
+    /// inside.
+    fn failed_before(&self, seq: Seq, agent: StepId) -> Option<ToolCall> {
+        let failed = self.rows.event(self.id, Seq(seq.0.checked_sub(1)?))?.step?;
+        self.calls_around(failed).into_iter().find(|call| call.agent == agent)
+    }
+
+    /// `None` if a corrected workflow has other steps in that tool, which must not end the stream.
+    fn result(&self, call: Option<ToolCall>) -> Option<StreamItem> {
+        let (ToolCall { agent, scope, block }, values) = (call?, self.values());
+        let result = values.finished_result(scope)?;
         let item = self.of_tool("tool_result", agent, values.tool(agent, block), scope);
-        Ok(vec![StreamItem { result: Some(self.shown(&result.text)), failed: Some(result.failed), ..item }])
+        Some(StreamItem { result: Some(self.shown(&result.text)), failed: Some(result.failed), ..item })
     }
 
     fn requested(&self, step: StepId, path: &str, shown: Shown, until: Option<Timestamp>) -> StreamItem {
         let mut item = StreamItem::new("approval_requested", Some(path));
-        if let Some(&ToolCall { agent, scope, block, .. }) = self.calls_around(step).first() {
+        if let Some(&ToolCall { agent, scope, block }) = self.calls_around(step).first() {
             let of_tool = self.of_tool("approval_requested", agent, self.values().tool(agent, block), scope);
             item = StreamItem { step: item.step, ..of_tool };
         }

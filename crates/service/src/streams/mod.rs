@@ -10,12 +10,13 @@
 mod cursor;
 mod events;
 mod facts;
+mod open_approvals;
 mod page;
 mod transcript;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use api::{ApiError, Result, error, stream::StreamItem};
+use api::{ApiError, Result, error, events::EVENTS_PAGE_MAX, stream::StreamItem};
 use consensus::SessionWatch;
 use engine::values::Values;
 use futures_util::{Stream, TryStreamExt as _, stream};
@@ -30,6 +31,7 @@ use workflow::SpecCache;
 pub use self::events::EventStream;
 use self::{
     cursor::{Cursor, Shown, Source},
+    open_approvals::OpenApprovals,
     page::Page,
     transcript::{Closing, End, Entry, Transcript},
 };
@@ -78,6 +80,8 @@ pub struct SessionStream {
     definition: Option<Arc<Definition>>,
     /// The events that are being turned into items.
     page: Option<Page>,
+    /// As of the end of that page, or else of the cursor.
+    approvals: OpenApprovals,
     /// The current dispatch of unfinished steps, for the events that name none.
     dispatches: BTreeMap<StepId, Dispatch>,
     /// Whether the stream began with the first event, so that all other steps are in their first dispatch.
@@ -119,12 +123,15 @@ impl Streams {
         // A saved answer does not say in which dispatch it was written.
         let known = transcript.cursor.shown.iter().filter(|(_, shown)| shown.dispatch.0 > 0);
         let dispatches = known.map(|(source, shown)| (source.step, shown.dispatch)).collect();
+        let cursor = &transcript.cursor;
+        let approvals = OpenApprovals::at(cursor.oldest_approval.unwrap_or_else(|| cursor.unfinished()));
         Ok(SessionStream {
             streams: Arc::clone(self),
             tenant,
             id,
             definition: None,
             page: None,
+            approvals,
             dispatches,
             is_from_start: transcript.cursor.next == Seq(0),
             transcript,
@@ -167,14 +174,22 @@ impl SessionStream {
                 self.transcribe(page).await?;
                 continue;
             }
-            let page = self.read_page()?;
+            if self.approvals.next < self.transcript.cursor.unfinished() {
+                self.recall_approvals()?;
+                tokio::task::coop::consume_budget().await;
+                continue;
+            }
+            let (page, approvals) = self.read_page()?;
             if page.last.is_none() && page.status.is_none() {
                 self.follow_leader().await?;
                 continue;
             }
             let durable = self.streams.store.until_durable(self.id).await;
             match durable {
-                Ok(_) => self.page = Some(self.with_dispatches(page)),
+                Ok(_) => {
+                    self.page = Some(self.with_dispatches(page));
+                    self.approvals = approvals;
+                }
                 Err(error) if error.code == error::NOT_COPIED => tokio::time::sleep(RETRY_PAUSE).await,
                 Err(error) => return Err(error),
             }
@@ -184,10 +199,29 @@ impl SessionStream {
         Ok(Some(std::mem::take(&mut self.transcript.items)))
     }
 
-    fn read_page(&self) -> Result<Page> {
+    /// The next events, and the approvals that are open after them.
+    fn read_page(&self) -> Result<(Page, OpenApprovals)> {
         let rows = SessionRows::new(self.streams.shards.group_of(self.id)?, self.id);
+        let (cursor, mut approvals) = (&self.transcript.cursor, self.approvals.clone());
+        let page = checked(&rows, |rows| {
+            self.streams.stream_page(rows, (&self.tenant, self.id), cursor, &mut approvals)
+        })?;
+        Ok((page, approvals))
+    }
+
+    /// For a stream that resumes: goes through a page of the events that tell which approvals its client has open.
+    fn recall_approvals(&mut self) -> Result<()> {
+        let rows = SessionRows::new(self.streams.shards.group_of(self.id)?, self.id);
+        let (id, tenant, approvals) = (self.id, &self.tenant, &mut self.approvals);
+        let unseen = approvals.next.0..self.transcript.cursor.unfinished().0;
         checked(&rows, |rows| {
-            self.streams.stream_page(rows, (&self.tenant, self.id), &self.transcript.cursor)
+            let (_, definition) = owned(rows, tenant, id)?;
+            let values = Values::new(rows, id, &definition);
+            for seq in unseen.take(EVENTS_PAGE_MAX) {
+                let (event, _) = page::read_event(rows, id, Seq(seq))?;
+                approvals.pass(&values, &event);
+            }
+            Ok(())
         })
     }
 

@@ -4,8 +4,8 @@ use std::{collections::VecDeque, sync::Arc};
 
 use api::{ApiError, Result, error, events::EVENTS_PAGE_MAX, stream::StreamItem};
 use engine::values::Values;
-use ids::{Dispatch, Seq, SessionId, StepId};
-use machine::{Definition, Event, EventData, Key, Read, Row, SessionStatus};
+use ids::{Digest, Dispatch, Seq, SessionId, StepId};
+use machine::{Definition, Event, EventData, Feature, Key, Read, Row, SessionStatus};
 use providers::Turn;
 use workflow::{Format, Spec, Task};
 
@@ -13,12 +13,15 @@ use super::{
     Streams,
     cursor::{Cursor, Mark},
     facts::Facts,
+    open_approvals::OpenApprovals,
     transcript::{Closing, End, Entry},
 };
 use crate::session_store::owned;
 
 /// Size of its texts at which a page ends.
 const PAGE_BYTES: usize = 1 << 20;
+/// How many events are searched for the pause because of which a task was taken from its worker.
+const PAUSE_DISTANCE_MAX: u64 = 64;
 
 /// Consecutive events.
 #[derive(Debug, Default)]
@@ -31,38 +34,46 @@ pub(super) struct Page {
 }
 
 impl Streams {
+    /// Reads the events from a cursor on, and moves `approvals` from there to their end.
     pub(super) fn stream_page(
         &self,
         rows: &impl Read,
         (tenant, id): (&str, SessionId),
         cursor: &Cursor,
+        approvals: &mut OpenApprovals,
     ) -> Result<Page> {
         let (row, definition) = owned(rows, tenant, id)?;
         let from = cursor.unfinished();
+        let values = Values::new(rows, id, &definition);
         let facts = Facts { rows, id, definition: &definition, redactor: &self.redactor };
+        // A node of release 0.4 could not resume a stream between two items of one event.
+        let has_facts = from < row.next_seq && rows.shard().has(Feature::PartItems);
         let (mut page, mut next, mut bytes) = (Page::default(), from, 0);
         while next < row.next_seq && next.0 - from.0 < EVENTS_PAGE_MAX as u64 && bytes < PAGE_BYTES {
-            let Some(Row::Event(event, digest)) = rows.get(&Key::Event(id, next)) else {
-                return Err(ApiError::not_found(format!("event {next} of session {id} any more")));
-            };
-            let mut entries = Vec::new();
-            if let Some(step) = event.step {
-                if let Some((dispatch, is_agent, end)) = self.ending(rows, &definition, step, &event.data)? {
-                    let end =
-                        if !is_agent && is_taken_for_pause(rows, id, &event) { End::Paused } else { end };
-                    let path = Values::new(rows, id, &definition).path(step);
-                    entries.push(Entry::Closing(Closing { step, path, dispatch, is_agent, end }));
-                }
-                entries.append(&mut facts.of(&event, step)?);
+            let (event, digest) = read_event(rows, id, next)?;
+            let (mut entries, oldest_before) = (Vec::new(), approvals.oldest());
+            if let Some(step) = event.step
+                && let Some((dispatch, is_agent, end)) = self.ending(rows, &definition, step, &event.data)?
+            {
+                let is_paused = !is_agent && row.tree.is_some() && is_taken_for_pause(rows, id, &event);
+                let (path, end) = (values.path(step), if is_paused { End::Paused } else { end });
+                entries.push(Entry::Closing(Closing { step, path, dispatch, is_agent, end }));
             }
+            if has_facts {
+                entries.extend(approvals.pass(&values, &event).into_iter().map(Box::new).map(Entry::Fact));
+                entries.append(&mut facts.of(&event)?);
+            }
+            let last = Mark { seq: next, digest, taken: 0, oldest_approval: approvals.oldest() };
             let (count, skipped) = (entries.len(), if next == from { cursor.taken } else { 0 });
-            for (index, entry) in entries.into_iter().enumerate().skip(skipped) {
+            for (taken, entry) in (1..).zip(entries).skip(skipped) {
+                let within = Mark { taken, oldest_approval: oldest_before, ..last };
                 bytes += entry_len(&entry);
-                page.entries.push_back((Mark { seq: next, digest, taken: (index + 1) % count }, entry));
+                page.entries.push_back((if taken == count { last } else { within }, entry));
             }
-            page.last = Some(Mark { seq: next, digest, taken: 0 });
+            page.last = Some(last);
             next = Seq(next.0 + 1);
         }
+        approvals.next = next;
         page.status = (row.status.is_ended() && next >= row.next_seq).then_some(row.status);
         Ok(page)
     }
@@ -111,13 +122,25 @@ impl Streams {
     }
 }
 
+pub(super) fn read_event(rows: &impl Read, id: SessionId, seq: Seq) -> Result<(Arc<Event>, Digest)> {
+    match rows.get(&Key::Event(id, seq)) {
+        Some(Row::Event(event, digest)) => Ok((event, digest)),
+        _ => Err(ApiError::not_found(format!("event {seq} of session {id} any more"))),
+    }
+}
+
 /// Whether a budget has taken a task from its worker, right after a save. Its output then counts, as before a wait.
-fn is_taken_for_pause(rows: &impl Read, id: SessionId, event: &Event) -> bool {
-    let is_pause = |seq| {
-        rows.event(id, Seq(seq)).is_some_and(|event| matches!(event.data, EventData::SessionPaused { .. }))
+///
+/// The pause follows in the same command, or has begun shortly before: other tasks work until their next save.
+pub(super) fn is_taken_for_pause(rows: &impl Read, id: SessionId, event: &Event) -> bool {
+    let pauses = |seq| match rows.event(id, Seq(seq))?.data {
+        EventData::SessionPaused { .. } => Some(true),
+        EventData::SessionResumed { .. } => Some(false),
+        _ => None,
     };
+    let earlier = event.seq.0.saturating_sub(PAUSE_DISTANCE_MAX)..event.seq.0;
     matches!(event.data, EventData::StepRedispatched { .. })
-        && (is_pause(event.seq.0.saturating_sub(1)) || is_pause(event.seq.0 + 1))
+        && (pauses(event.seq.0 + 1) == Some(true) || earlier.rev().find_map(pauses) == Some(true))
 }
 
 /// Roughly the memory that the items of an entry take.

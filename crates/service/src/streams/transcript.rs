@@ -129,7 +129,7 @@ impl Transcript {
         for call in unsaved {
             self.reset(call, path, reason);
         }
-        let Some(dispatch) = closing.dispatch else { return };
+        let Some(dispatch) = closing.dispatch else { return self.cursor.pass(mark) };
         if self.cursor.shown.get(&source).is_some_and(|shown| shown.dispatch != dispatch) {
             self.reset(source, path, "restarted");
         }

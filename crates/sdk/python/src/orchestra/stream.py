@@ -63,7 +63,7 @@ class StreamItem:
     until: str | None = None
     """For `approval_requested`: when it times out, in RFC 3339."""
     decision: str | None = None
-    """For `approval_decided`: `approve`, `edit` or `reject`."""
+    """For `approval_decided`: `approve`, `edit` or `reject`, or without a decision `expired` or `canceled`."""
 
 
 class StreamText:

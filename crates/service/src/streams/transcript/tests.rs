@@ -5,7 +5,7 @@ use ids::{Digest, Seq};
 use super::*;
 
 fn mark(taken: usize) -> Mark {
-    Mark { seq: Seq(2), digest: Digest::default(), taken }
+    Mark { seq: Seq(2), digest: Digest::default(), taken, oldest_approval: None }
 }
 
 fn closing(end: End) -> Closing {
