@@ -9,7 +9,7 @@ use crate::{QueueEntry, QueueKey, Running, STRANDED_MAX};
 
 impl Queue {
     /// Whether tasks wait in it, and no worker serves it.
-    fn is_stranded(&self) -> bool {
+    pub(super) fn is_stranded(&self) -> bool {
         !self.entries.is_empty() && !self.nodes.values().any(|slots| slots.capacity > 0 || slots.limited)
     }
 

@@ -7,7 +7,7 @@ use std::{
 };
 
 use consensus::Group;
-use ids::{SessionId, StepId};
+use ids::{SessionId, StepId, Timestamp};
 use machine::Read as _;
 
 use super::{Key, Line, Matching, Queue, Rank, State, keys_of};
@@ -16,9 +16,11 @@ use crate::QueueKey;
 /// Which versions of a queue could use a share of its limit, by their ranks.
 #[derive(Debug)]
 pub(crate) struct VersionDemand {
-    /// Those for which tasks wait at this leader.
+    /// Those that have workers, and for which tasks wait at this leader.
     pub(crate) wanted: BTreeSet<u64>,
     pub(crate) newest: u64,
+    /// The time that the nodes have in common.
+    pub(crate) now: Timestamp,
 }
 
 impl Queue {
@@ -41,10 +43,11 @@ impl State {
 impl Matching {
     /// `None` if the queue has no versions.
     pub(crate) fn version_demand(&self, queue: &QueueKey) -> Option<VersionDemand> {
-        let state = self.state.lock();
+        let (now, state) = (self.clock.wall(), self.state.lock());
         state.lines(queue).nth(1)?;
-        let wanted = state.lines(queue).filter(|line| !line.entries.is_empty()).map(Queue::newest).collect();
-        Some(VersionDemand { wanted, newest: state.queues.get(queue).map_or(0, Queue::newest) })
+        let waiting = state.lines(queue).filter(|line| !line.entries.is_empty() && !line.is_stranded());
+        let wanted = waiting.map(Queue::newest).collect();
+        Some(VersionDemand { wanted, newest: state.queues.get(queue).map_or(0, Queue::newest), now })
     }
 
     /// Takes the waiting tasks of a session to the lines of the versions that it has now.
@@ -76,5 +79,36 @@ impl Matching {
         for session in sessions {
             self.follow_move(group, session);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::peer;
+
+    use super::*;
+    use crate::fixture::{self, Fixture};
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_version_without_workers_wants_no_share_of_a_limit() {
+        let fixture = Fixture::start().await;
+        let (matching, (queue, rank)) = (&fixture.workers.matching, fixture::queue());
+        for (unique, version) in [(1, "gone"), (2, "old")] {
+            let line = Arc::new(QueueKey { version: version.into(), ..QueueKey::clone(&queue) });
+            assert!(matching.reserve_or_enqueue(&line, fixture.start_task(unique).await, &rank).is_none());
+        }
+        let QueueKey { tenant, queue: name, .. } = QueueKey::clone(&queue);
+        let old = peer::announce::Queue {
+            tenant,
+            queue: name,
+            version: "old".into(),
+            rank: 7,
+            limited: true,
+            ..Default::default()
+        };
+        matching.announced(peer::Announce { node: 99, incarnation: 1, queues: vec![old] });
+        assert_eq!(matching.version_demand(&queue).unwrap().wanted, BTreeSet::from([7]));
+        matching.stop_leading(fixture.group().shard());
+        fixture.stop().await;
     }
 }

@@ -51,12 +51,18 @@ impl Pool {
     /// Leaves the limit of a queue to the versions for which tasks wait, or else to the newest. The share of a node
     /// with other versions would go unused.
     fn follow_demand(&self, matching: &Matching, key: &QueueKey, others: &[peer::claims::Backlog]) {
-        let wanted = matching.version_demand(key).map(|mut demand| {
+        let demand = matching.version_demand(key);
+        let now = demand.as_ref().map(|demand| demand.now);
+        let wanted = demand.map(|mut demand| {
             let others = others.iter().filter(|of| of.tenant == key.tenant && of.queue == key.queue);
             demand.wanted.extend(others.flat_map(|of| &of.ranks));
             if demand.wanted.is_empty() { [demand.newest].into() } else { demand.wanted }
         });
-        self.registry.lock().set_wanted(key, wanted);
+        let mut registry = self.registry.lock();
+        if let Some(share) = registry.shares.get_mut(key) {
+            share.take_turns(now.filter(|_| wanted.as_ref().is_some_and(|wanted| wanted.len() > 1)));
+        }
+        registry.set_wanted(key, wanted);
     }
 
     /// The claims of the other nodes by queue, and their backlogs. `None` unless all answer whose workers may still run

@@ -15,12 +15,15 @@ use std::{
 };
 
 use hashbrown::HashMap;
-use ids::NodeId;
+use ids::{NodeId, Timestamp};
 use machine::QueueLimit;
 use shares::Reading;
 use tokio::time::Instant;
 
 use crate::{QueueKey, TaskId};
+
+/// For how long nodes that take turns round their shares in the same way. A change takes up to three rounds.
+const TURN_MS: u64 = 5_000;
 
 /// What a node reports about a queue.
 #[derive(Debug, Clone, Copy)]
@@ -54,6 +57,8 @@ pub(super) struct Share {
     period: Duration,
     /// When tasks were handed out within that period, oldest first.
     started: VecDeque<Instant>,
+    /// What is added to the running totals of the shares before they are rounded down, in 65,536ths of a task.
+    offset: u16,
 }
 
 impl Share {
@@ -142,6 +147,14 @@ impl Share {
         self.limit = limit;
     }
 
+    /// Lets the nodes take turns at what does not divide evenly, given the time; `None` ends that. A node whose share
+    /// is always rounded to nothing would never run the tasks that only its workers may get.
+    pub(super) fn take_turns(&mut self, now: Option<Timestamp>) {
+        // Multiples of the golden ratio spread evenly over any stretch of turns.
+        let offset = now.map_or(0, |now| (now.as_millis() / TURN_MS).wrapping_mul(40_503) % 65_536);
+        self.offset = u16::try_from(offset).unwrap_or(0);
+    }
+
     /// Uses what the others leave, and claims what is due to this node. They must have been asked after the last call.
     pub(super) fn settle(&mut self, own: Claim, others: &[Claim]) {
         let left = others.iter().fold(self.limit, |left, other| left.saturating_sub(other.claimed));
@@ -151,7 +164,8 @@ impl Share {
         let before: u64 = others.iter().filter(|other| other.node < own.node).map(slots).sum();
         let all: u64 = others.iter().chain([&own]).map(slots).sum();
         // Rounding the running totals makes the shares add up to the limit.
-        let due = |slots: u64| u128::from(self.limit) * u128::from(slots) / u128::from(all.max(1));
+        let offset = u128::from(all) * u128::from(self.offset) / 65_536;
+        let due = |slots: u64| (u128::from(self.limit) * u128::from(slots) + offset) / u128::from(all.max(1));
         let wanted = u32::try_from(due(before + slots(&own)) - due(before)).unwrap_or(self.limit);
         self.allowed = self.wanted.min(left).min(wanted);
         self.wanted = wanted;
@@ -185,6 +199,21 @@ mod tests {
         } else {
             nodes[me].answers.push(claim);
         }
+    }
+
+    #[test]
+    fn nodes_that_take_turns_get_even_less_than_a_task() {
+        let (mut nodes, mut turns) = (<[Node; 3]>::default(), 0);
+        (nodes[0].capacity, nodes[1].capacity) = (10, 90);
+        nodes.iter_mut().for_each(|node| node.share.set_limit(QueueLimit { tasks: 2, per_ms: 0 }));
+        for turn in 0..100 {
+            let now = Timestamp::from_millis(turn * TURN_MS);
+            nodes.iter_mut().for_each(|node| node.share.take_turns(Some(now)));
+            (0..45).for_each(|round| step(&mut nodes, round % 3));
+            assert_eq!(nodes[0].share.allowed + nodes[1].share.allowed, 2);
+            turns += nodes[0].share.allowed;
+        }
+        assert!((18..=22).contains(&turns), "{turns}");
     }
 
     #[test]
