@@ -32,6 +32,8 @@ use super::{
 
 /// How long a result that nobody asks for holds back the later ones, while a branch may be on its way to it.
 const PATIENCE: Duration = Duration::from_secs(5);
+/// How long it holds back the call of a model or a tool, which then ends the task.
+const LONG_PATIENCE: Duration = Duration::from_secs(60);
 /// Size at which no further results are saved in the same message.
 const SAVE_BYTES: usize = 256 << 10;
 /// The scope of the handler itself.
@@ -172,14 +174,16 @@ pub(super) struct Replay {
     turn: (u64, Cause),
     stalled_since: Option<Instant>,
     patience: Duration,
+    long_patience: Duration,
     has_waited_in_vain: bool,
 }
 
 impl Replay {
     pub(super) fn new(saved: Vec<SavedResult>, timeout: Option<Duration>) -> Self {
         // A result that is never asked for must not cost the attempt.
-        let patience = timeout.map_or(PATIENCE, |timeout| PATIENCE.min(timeout / 2));
-        let mut replay = Self { journal: Journal::new(saved), patience, ..Self::default() };
+        let long_patience = timeout.map_or(LONG_PATIENCE, |timeout| LONG_PATIENCE.min(timeout / 2));
+        let patience = PATIENCE.min(long_patience);
+        let mut replay = Self { journal: Journal::new(saved), patience, long_patience, ..Self::default() };
         replay.enter(None);
         replay
     }
@@ -336,7 +340,8 @@ impl Replay {
             return Step::Save(self.take_outputs());
         }
         if self.running > 0 || !self.active.is_empty() {
-            return Step::Pause(self.stalled_since.map(|since| since + self.patience));
+            let ends = self.stalled_since.map(|since| [since + self.patience, since + self.long_patience]);
+            return Step::Pause(ends.into_iter().flatten().find(|end| *end > now));
         }
         let outcome = match &self.renewal {
             Some(input_json) => Outcome::RenewJson(input_json.clone()),
@@ -440,15 +445,14 @@ impl Replay {
     /// Ends the task, unless another branch may be on its way to the result that a call would repeat.
     fn refuse_repetition(&mut self, call: usize, now: Instant) -> Option<Step> {
         let (scope, position) = self.repeated(call)?;
-        if self.running >= self.around(call).count() || !self.finished.is_empty() || !self.recorded.is_empty()
-        {
+        if !self.finished.is_empty() || !self.recorded.is_empty() {
             self.stalled_since = None;
             return None;
         }
-        let is_overdue = now >= *self.stalled_since.get_or_insert(now) + self.patience;
-        let result = self.journal.name_at(position).unwrap_or_default();
-        (is_overdue || self.is_idle(scope))
-            .then(|| Step::End(changed(&self.calls[call].name, result).into_outcome()))
+        let is_overdue = now >= *self.stalled_since.get_or_insert(now) + self.long_patience;
+        let is_alone = self.running < self.around(call).count() && self.is_idle(scope);
+        let result = || self.journal.name_at(position).unwrap_or_default();
+        (is_overdue || is_alone).then(|| Step::End(changed(&self.calls[call].name, result()).into_outcome()))
     }
 
     /// The next outputs to save, each after the failures that its scope has gone on from.

@@ -397,4 +397,16 @@ async fn the_call_of_a_model_waits_for_other_branches_but_does_not_take_the_plac
         Ok(json!(tokio::try_join!(slow, call(&task, "other"))?))
     };
     assert_eq!(store.finish(beside).await.unwrap(), json!([1, 1]));
+
+    store.saved.truncate(1);
+    for (ms, expected) in [(100_000, Err("code_changed".to_owned())), (20_000, Ok(json!([1, 1])))] {
+        let outside_of_parts = async |task: Task| {
+            let late = async {
+                pause(ms).await;
+                call(&task, "desk").await
+            };
+            Ok(json!(tokio::try_join!(late, call(&task, "other"))?))
+        };
+        assert_eq!(store.finish(outside_of_parts).await.map_err(|failure| failure.code), expected);
+    }
 }
