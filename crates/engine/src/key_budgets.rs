@@ -4,10 +4,10 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use consensus::Group;
-use ids::SessionId;
+use ids::{Seq, SessionId};
 use machine::{
-    Command, Definition, Failure, KeyBudget, OnExceeded, PauseReason, Read as _, Resume, SessionLimits,
-    Usage, limits, paused_by_keys,
+    Command, Definition, EventData, Failure, Key, KeyBudget, OnExceeded, PauseReason, Read as _, Resume, Row,
+    SessionLimits, Usage, limits, paused_by_keys, rows_in_pages,
 };
 use offload::offload;
 use serde_json::json;
@@ -24,6 +24,8 @@ use crate::{
 const POLL: Duration = Duration::from_millis(500);
 /// Number of paused sessions of a shard that are looked at each time, in turn. Each takes a read of all shards.
 const EXAMINED_PER_POLL: usize = 32;
+/// Number of events that are read at once.
+const EVENTS_PER_PAGE: usize = 64;
 
 /// What becomes of a step at the limit of a key.
 pub(crate) enum Refused {
@@ -55,17 +57,36 @@ pub(crate) async fn reserve(
     None
 }
 
-/// Refuses a task while a key has nothing left. Its worker reports a call only afterwards, so that each new session
-/// would otherwise get one.
+/// Refuses a new task while a key has nothing left. Its worker reports a call only afterwards, so that each new session
+/// would otherwise get one. What a person has decided, such as a refund, is carried out all the same.
 pub(crate) async fn check_task(job: &Job, tenant: &str, budgets: &[KeyBudget]) -> Option<Refused> {
     loop {
         match job.context.services.workers.shares().exceeded_key(tenant, budgets).await {
-            Ok(Some((budget, reason))) => return Some(refuse(job, &budget, reason).await),
-            Ok(None) => return None,
+            Ok(Some((budget, reason))) if is_undecided(job) => {
+                return Some(refuse(job, &budget, reason).await);
+            }
+            Ok(_) => return None,
             Err(error) => tracing::error!(%error, "cannot read a budget; retrying"),
         }
         sleep(POLL).await;
     }
+}
+
+/// Whether it is certain that no approval of the session or of its ancestors has been decided.
+fn is_undecided(job: &Job) -> bool {
+    let has_decision = job.read(|rows| {
+        let ancestors = rows.session.ancestors(rows.view).into_iter().map(|(id, _)| id);
+        let mut events = std::iter::once(job.work.session).chain(ancestors).flat_map(|id| {
+            rows_in_pages(rows.view, Key::Event(id, Seq(0))..Key::Event(id, Seq(u64::MAX)), EVENTS_PER_PAGE)
+        });
+        let is_decision = |(_, row): (Key, Row)| match row {
+            Row::Event(event, _) => matches!(event.data, EventData::ApprovalDecided { .. }),
+            _ => false,
+        };
+        // A session may have any number of events.
+        Ok(offload::blocking(|| events.any(is_decision)))
+    });
+    matches!(has_decision, Ok(Some(false)))
 }
 
 async fn refuse(job: &Job, budget: &KeyBudget, reason: PauseReason) -> Refused {

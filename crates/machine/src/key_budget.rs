@@ -12,8 +12,8 @@ use core::ops::Range;
 use ids::{SessionId, Timestamp};
 
 use crate::{
-    Failure, FailureClass, Key, Month, OnExceeded, PauseReason, Read, Row, SessionLimits, SessionRow, Tables,
-    TenantBudget, Usage, limits,
+    Failure, FailureClass, Key, Month, OnExceeded, PauseReason, Read, Report, Row, SessionLimits, SessionRow,
+    Tables, TenantBudget, Usage, limits,
 };
 
 /// Number of slices of a rolling period. A call counts for at most one slice longer than the period.
@@ -219,10 +219,12 @@ impl SessionRow {
     }
 }
 
-/// Adds what a call of a session has used to each of its keys.
-pub(crate) fn count(tables: &mut impl Tables, now: Timestamp, session: &SessionRow, spent: Usage) {
-    for budget in &session.admission.budgets {
-        add(tables, now, (&session.tenant, budget), KeySpend { spent, raised: Usage::default() });
+/// Adds what a call of a session has used to each of its keys that lacks it.
+pub(crate) fn count(tables: &mut impl Tables, now: Timestamp, session: &SessionRow, report: &Report) {
+    let more = KeySpend { spent: report.usage, raised: Usage::default() };
+    for budget in session.admission.budgets.iter().filter(|budget| !report.counted_keys.contains(&budget.key))
+    {
+        add(tables, now, (&session.tenant, budget), more);
     }
 }
 

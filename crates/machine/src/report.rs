@@ -25,6 +25,8 @@ pub struct Report {
     /// What the model was asked and how it reasoned, as a JSON object that only the leader and clients read. It may be
     /// large.
     pub transcript: Option<Value>,
+    /// If it [is from the endpoint](Self::is_from_endpoint): the budget keys for which that has counted the call.
+    pub counted_keys: Vec<String>,
 }
 
 impl Report {
@@ -222,8 +224,9 @@ mod tests {
             report(None, &["a", "b"]),
             Report { transcript: Some("{}".into()), ..report(None, &[]) },
             Report { transcript: Some("[]".into()), ..report(None, &[]) },
+            Report { counted_keys: vec!["c1".into()], ..report(None, &[]) },
         ];
-        assert_eq!(std::collections::BTreeSet::from(reports.map(digest)).len(), 7);
+        assert_eq!(std::collections::BTreeSet::from(reports.map(digest)).len(), 8);
     }
 
     #[test]

@@ -187,6 +187,7 @@ pub(super) fn report(report: &Report) -> Box<storage::Report> {
             .cached
             .map(|CachedAnswer { age_ms, saved_microusd }| storage::CachedAnswer { age_ms, saved_microusd }),
         transcript: report.transcript.clone(),
+        counted_keys: report.counted_keys.clone(),
     })
 }
 
@@ -201,6 +202,7 @@ pub(super) fn to_report(report: Option<Box<storage::Report>>) -> Result<Option<B
         token_details: to_token_details(report.counted),
         cached: report.cached.map(|of| CachedAnswer { age_ms: of.age_ms, saved_microusd: of.saved_microusd }),
         transcript: report.transcript,
+        counted_keys: report.counted_keys,
     })))
 }
 

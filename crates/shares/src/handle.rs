@@ -1,6 +1,7 @@
 //! The shares of a node, as those who enforce limits use them.
 
 use std::{
+    collections::BTreeMap,
     sync::{
         Arc, Weak,
         atomic::{AtomicBool, Ordering},
@@ -11,7 +12,7 @@ use std::{
 use consensus::{Clock, Group, Groups, Node};
 use hashbrown::HashMap;
 use ids::{RegionId, ShardId};
-use machine::{Feature, KeySpend, Read as _};
+use machine::{Feature, Read as _};
 use mesh::Mesh;
 use parking_lot::Mutex;
 use tokio::{
@@ -21,19 +22,12 @@ use tokio::{
 
 use crate::{
     account::{Account, Ask, Full, Taken},
+    heard::Heard,
     resource::{Meter, Resource},
 };
 
 /// How often a request that waits looks at its limit, which may have been changed.
 const POLL: Duration = Duration::from_millis(200);
-
-/// What other regions have said about budget keys, with times since boot.
-#[derive(Debug, Default)]
-pub(crate) struct Heard {
-    /// By region, tenant and key.
-    pub(crate) answers: HashMap<(RegionId, String, String), (Duration, KeySpend)>,
-    pub(crate) silent_until: HashMap<RegionId, Duration>,
-}
 
 /// The shares of a node's region.
 pub struct Shares {
@@ -50,7 +44,9 @@ pub struct Shares {
     /// Begins the next round early.
     pub(crate) wanted: Notify,
     pub(crate) raised: watch::Sender<()>,
-    pub(crate) heard: Mutex<Heard>,
+    pub(crate) heard: Arc<Heard>,
+    /// The numbers of the regions that a tenant is kept within, by tenant.
+    residency: BTreeMap<String, Vec<u16>>,
 }
 
 impl Shares {
@@ -68,8 +64,15 @@ impl Shares {
             acting_since: Mutex::default(),
             wanted: Notify::new(),
             raised: watch::Sender::new(()),
-            heard: Mutex::default(),
+            heard: Arc::new(Heard::new()),
+            residency: BTreeMap::new(),
         }
+    }
+
+    /// Sets the regions that tenants are kept within. No other region learns of their budget keys.
+    #[must_use]
+    pub fn with_residency(self, residency: BTreeMap<String, Vec<u16>>) -> Self {
+        Self { residency, ..self }
     }
 
     /// Reports the readings of a meter, for as long as the caller keeps it.
@@ -93,9 +96,12 @@ impl Shares {
         self.groups.get(&ShardId(0))
     }
 
-    pub(crate) fn other_regions(&self) -> Vec<RegionId> {
+    /// The other regions that a tenant may use.
+    pub(crate) fn other_regions(&self, tenant: &str) -> Vec<RegionId> {
         let Some(layout) = self.mesh.as_ref().map(|mesh| mesh.layout()) else { return Vec::new() };
-        layout.regions.keys().copied().filter(|region| *region != self.region).collect()
+        let own = self.residency.get(tenant).filter(|own| !own.is_empty());
+        let others = layout.regions.keys().copied().filter(|region| *region != self.region);
+        others.filter(|region| own.is_none_or(|own| own.contains(&region.0))).collect()
     }
 
     /// For how long this node has acted for its region, since it started or its cluster became the owner.

@@ -13,6 +13,7 @@
 mod account;
 mod budgets;
 mod handle;
+mod heard;
 mod keys;
 mod resource;
 mod rounds;

@@ -60,7 +60,7 @@ impl Shares {
     /// time.
     pub async fn session_usage(&self, tenant: &str, id: SessionId) -> Option<SpendAnswer> {
         if id.region() != self.region {
-            let mesh = self.mesh.as_ref().filter(|_| self.other_regions().contains(&id.region()))?;
+            let mesh = self.mesh.as_ref().filter(|_| self.other_regions(tenant).contains(&id.region()))?;
             let answer = ask(mesh, id.region(), tenant, Subject::Session(id.to_string())).await;
             return answer.ok().filter(|answer| answer.spent.is_some());
         }
@@ -81,13 +81,13 @@ impl Shares {
     pub async fn reset_key_elsewhere(&self, tenant: &str, key: &str) -> Result<(), RegionId> {
         let Some(mesh) = &self.mesh else { return Ok(()) };
         let mut result = Ok(());
-        for region in self.other_regions() {
+        for region in self.other_regions(tenant) {
             let answer = ask(mesh, region, tenant, Subject::ResetKey(key.to_owned())).await;
             if answer.is_err() {
                 result = Err(region);
             }
         }
-        self.heard.lock().answers.retain(|(_, of, other), _| (of.as_str(), other.as_str()) != (tenant, key));
+        self.heard.forget(tenant, key);
         result
     }
 }
@@ -107,5 +107,6 @@ fn read_usage(group: &Group, tenant: &str, id: SessionId) -> Option<SpendAnswer>
         is_unpriced: pricing == Some(Pricing::Unpriced) && !report.simulated,
         provider: report.provider,
         model: report.model,
+        budget_keys: row.admission.budgets.iter().map(|budget| budget.key.clone()).collect(),
     })
 }

@@ -326,11 +326,11 @@ operations! {
     RemoveBudget: Api, TenantsWrite,
         http(DELETE "/v1/budgets/{tenant}", Everywhere, Idempotent, Counted);
 
-    // The budgets of a tenant's keys. The region that gets a reset passes it on to the others.
+    // The budgets of a tenant's keys. In a world, the region that gets a reset passes it on to the others.
     ListBudgetKeys: Api, QuotasRead,
         http(GET "/v1/budget-keys", Merged, Read, Counted);
     ResetBudgetKey: Api, SessionsResume,
-        http(DELETE "/v1/budget-keys", Nearest, Idempotent, Counted);
+        http(DELETE "/v1/budget-keys", Everywhere, Idempotent, Counted);
 
     // The quotas and the status of tenants.
     GetTenant: Api, QuotasRead,

@@ -102,6 +102,26 @@ async fn a_budget_pauses_other_regions_until_it_is_raised(world: &World) {
     until_status(world, US, (ADMIN, &second), "completed").await;
 }
 
+async fn a_key_counts_in_all_regions_until_one_resets_it(world: &World) {
+    let mut ask =
+        one_step(json!({"id": "a", "agent": {"role": "writer", "prompt": "About {{ session.id }}"}}));
+    ask["budget"] = json!({"tokens": 1, "on_exceeded": "pause"});
+    // On a busy machine, a region may not answer in time, and then counts with nothing.
+    for key in 0..200 {
+        ask["budget_key"] = json!(key.to_string());
+        let first = world.ok(EU, ADMIN, "POST /v1/sessions", ask.clone()).await;
+        until_status(world, EU, (ADMIN, &first), "completed").await;
+        let second = world.ok(US, ADMIN, "POST /v1/sessions", ask.clone()).await;
+        let get = format!("GET /v1/sessions/{}", second["id"].as_str().unwrap());
+        world.until(US, ADMIN, &get, |_, of| of["status"] == "completed" || of["paused"].is_object()).await;
+        if world.ok(US, ADMIN, &get, Value::Null).await["paused"]["reason"] == "key_tokens" {
+            world.ok(AP, ADMIN, &format!("DELETE /v1/budget-keys?key={key}"), Value::Null).await;
+            return until_status(world, US, (ADMIN, &second), "completed").await;
+        }
+    }
+    panic!("no key has counted in another region");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn limits_count_all_regions_together() {
     let mut world = World::new();
@@ -115,4 +135,5 @@ async fn limits_count_all_regions_together() {
     a_quota_admits_as_many_as_it_says(&mut world).await;
     a_queue_runs_one_task_at_a_time(&world).await;
     a_budget_pauses_other_regions_until_it_is_raised(&world).await;
+    a_key_counts_in_all_regions_until_one_resets_it(&world).await;
 }

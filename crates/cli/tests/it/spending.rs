@@ -220,6 +220,31 @@ async fn a_worker_gets_no_task_of_a_spent_key_until_that_has_room() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_spent_key_stops_no_task_that_has_begun_or_was_approved() {
+    let (node, _) = node().await;
+    let _parts = serve_programs(options(&node, "q"));
+    let start = async |steps: Value| {
+        let workflow = json!({"name": "w", "limits": {"per": "c1", "tokens": 1}, "steps": steps});
+        node.start_inline(&workflow, &json!({"begun": [{"signal": "go"}], "refund": [{"run": "refund"}]}))
+            .await
+    };
+    let task = |name: &str| json!({"id": name, "task": {"queue": "q", "input": format!("input.{name}")}});
+    let begun = start(json!([task("begun")])).await;
+    node.until(&begun, &["waiting"]).await;
+    let approved =
+        start(json!([ask("plain"), {"id": "ok", "wait": {"approval": "ask"}}, task("refund")])).await;
+    node.until(&approved, &["waiting"]).await;
+    let refused = node.until(&start(json!([task("refund")])).await, &["completed", "failed"]).await;
+    assert_eq!(refused["error"]["code"], "limit_key_tokens");
+
+    node.post(&format!("/v1/sessions/{begun}/signal"), &json!({"name": "go"})).await;
+    node.post(&format!("/v1/sessions/{approved}/approve"), &json!({"decision": "approve"})).await;
+    for id in [begun, approved] {
+        assert_eq!(node.until(&id, &["completed", "failed"]).await["status"], "completed");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_child_adds_the_key_of_its_workflow_to_that_of_its_parent() {
     let (node, _) = node().await;
     let source = per_customer(&json!({"tokens": 5_000}), &ask("plain")).to_string();
@@ -251,4 +276,14 @@ async fn a_call_of_a_worker_through_the_endpoint_counts_once() {
     assert_eq!(node.get("/v1/budgets").await.1["budgets"][0]["spent"], spent);
     assert_eq!(key_balance(&node, "c1").await["spent"], spent);
     assert_eq!(session["usage"]["cost_microusd"], 10_000);
+
+    let limits = json!({"per": "c2", "tokens": 9_000});
+    let desk = json!({"name": "desk", "expose": "openai", "limits": limits, "steps": [ask("plain")]});
+    assert!(node.post("/v1/workflows", &desk).await.0.is_success());
+    let (mut request, mut start) = (request, start);
+    (request["model"], start["budget_key"]) = (json!("desk"), json!("c2"));
+    start["input"][0]["usage"]["response_id"] =
+        node.post("/v1/chat/completions", &request).await.1["id"].take();
+    node.until(node.post("/v1/sessions", &start).await.1["id"].as_str().unwrap(), &["completed"]).await;
+    assert_eq!(key_balance(&node, "c2").await["spent"], spent, "the workflow has counted it for this key");
 }

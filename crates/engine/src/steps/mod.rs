@@ -167,7 +167,7 @@ async fn plan_with(job: &Job, info: StepInfo, permit: &mut Permit<'_>) -> Result
                 return Ok(plan);
             }
             if let Some(TaskInfo { tenant, budgets, .. }) =
-                task.as_ref().filter(|task| !task.budgets.is_empty())
+                task.as_ref().filter(|task| detail == StepDetail::None && !task.budgets.is_empty())
             {
                 let mut checking = Box::pin(key_budgets::check_task(job, tenant, budgets));
                 match permit.released_if_pending(checking.as_mut()).await {

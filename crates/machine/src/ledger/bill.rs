@@ -71,7 +71,7 @@ pub(crate) fn count(
 ) {
     let Some(row) = tables.session(id) else { return };
     for report in reports {
-        key_budget::count(tables, now, &row, report.usage);
+        key_budget::count(tables, now, &row, report);
     }
     let (definition, head) = (tables.definition(row.definition), read_head(&*tables));
     let attribution = match &head {

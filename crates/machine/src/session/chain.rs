@@ -140,6 +140,7 @@ impl Hash {
             has_call_details,
             report.transcript.is_some(),
             has_charges,
+            !report.counted_keys.is_empty(),
         ];
         self.raw(&[flags.into_iter().rev().fold(0, |byte, flag| byte << 1 | u8::from(flag))]);
         if has_details {
@@ -163,6 +164,10 @@ impl Hash {
                 hash.token_details(charge.token_details);
                 hash.raw(&[charge.pricing as u8, charge.is_interrupted.into()]);
             });
+        }
+        if !report.counted_keys.is_empty() {
+            self.number(report.counted_keys.len() as u64);
+            report.counted_keys.iter().for_each(|key| self.text(key));
         }
     }
 

@@ -47,6 +47,7 @@ pub(crate) fn report() -> Report {
         token_details: TokenDetails::default(),
         cached: None,
         transcript: None,
+        counted_keys: Vec::new(),
     }
 }
 

@@ -1,6 +1,6 @@
 //! Builds the parts of a node, and gives each the handles that it needs.
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
 use auth::RateLimits;
 use consensus::Node;
@@ -74,11 +74,7 @@ pub(super) fn gateway(
     let workflows =
         Arc::new(Workflows::new(shards.clone(), services, config.roles.keys().cloned().collect()));
     let options = sessions::Options {
-        residency: config
-            .tenants
-            .iter()
-            .map(|(name, tenant)| (name.clone(), tenant.regions.clone()))
-            .collect(),
+        residency: residency(config),
         has_geo: partner.as_ref().is_some_and(|partner| partner.has_geo()),
         wait_limit: wait_limit.clone(),
         stopping: stopping.clone(),
@@ -233,6 +229,11 @@ pub(super) fn start_traces(
     Ok(traces.map_err(|error| StartError::Traces(format!("[traces]: {error}")))?.map(Arc::new))
 }
 
+/// The numbers of the regions that a tenant is kept within, by tenant.
+fn residency(config: &Config) -> BTreeMap<String, Vec<u16>> {
+    config.tenants.iter().map(|(name, tenant)| (name.clone(), tenant.regions.clone())).collect()
+}
+
 /// Builds what the engines share. Tries the evaluator first, so that a broken one fails the start of the node and
 /// not the first session.
 pub(super) async fn services(
@@ -248,7 +249,7 @@ pub(super) async fn services(
         reconnect: Duration::from_millis(config.node.worker_reconnect_ms),
     };
     let groups = node.groups().clone();
-    let shares = Arc::new(shares::Shares::new(node, mesh.clone()));
+    let shares = Arc::new(shares::Shares::new(node, mesh.clone()).with_residency(residency(config)));
     let workers = Arc::new(Workers::start(node.peers(), groups, node.clock(), timeouts, shares));
     let redactor = router.redactor().clone();
     workers.streams().redact_with(move |text| redactor.take_redacted(text));
