@@ -63,15 +63,19 @@ pub(super) async fn import(args: DocumentsArgs) -> anyhow::Result<()> {
     let DocumentsArgs { namespace, paths, name, piece_chars, overlap_chars, metadata, encoding, remote } =
         args;
     let (files, encoding) = (find(&paths, name)?, encoding.unwrap_or(UTF_8));
-    // Standard input cannot be read twice, and is the only document.
-    for path in files.values().filter(|path| path.as_os_str() != STANDARD_INPUT) {
-        read(path, encoding).context("nothing was imported")?;
+    // A pipe would be empty the second time, which removes its document.
+    let mut piped = BTreeMap::new();
+    for (name, path) in &files {
+        let text = read(path, encoding).context("nothing was imported")?;
+        if path.as_os_str() == STANDARD_INPUT || !path.is_file() {
+            piped.insert(name.clone(), text);
+        }
     }
     let (client, mut results) = (remote.client()?, Vec::new());
     for (name, path) in files {
         let (format, metadata) = (DocumentFormat::of_name(&path.to_string_lossy()), metadata.clone());
-        let document =
-            Document { name, text: read(&path, encoding)?, format, piece_chars, overlap_chars, metadata };
+        let content = piped.remove(&name).map_or_else(|| read(&path, encoding), Ok)?;
+        let document = Document { name, text: content, format, piece_chars, overlap_chars, metadata };
         let call = client.call(&IMPORT_DOCUMENT).path(&namespace).body(&document);
         let sent = call.send_when_allowed().await;
         let ImportedDocument { pieces, written, removed } =
@@ -165,8 +169,8 @@ fn decode(bytes: &[u8], encoding: &'static Encoding) -> anyhow::Result<String> {
     let (text, used, has_errors) = encoding.decode(bytes);
     ensure!(
         !has_errors && !text.contains('\0'),
-        "it is no text in {}: convert a PDF or an office file to text first, or name the --encoding, such as \
-         windows-1252 or utf-16le",
+        "it is no text in {}: convert a PDF or an office file to text first, or import this file by itself with \
+         its --encoding, such as windows-1252 or utf-16le",
         used.name()
     );
     Ok(text.into_owned())

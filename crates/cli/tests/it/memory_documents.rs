@@ -46,3 +46,13 @@ async fn a_second_import_replaces_the_pieces_of_its_documents_and_no_others() {
         json!(["Zoë pays.", {"document": "faq/b.txt", "piece": 1}])
     );
 }
+
+#[tokio::test]
+async fn a_pipe_is_read_once() {
+    let node = Fixture::start("").await;
+    let script = "echo Hello | \"$0\" memory import-documents shop /dev/stdin --name a --url \"$1\"";
+    let mut command = Command::new("sh");
+    command.args(["-c", script]).arg(testkit::binary().unwrap()).arg(node.node.url());
+    let output = command.output().await.unwrap();
+    assert_eq!(String::from_utf8_lossy(&output.stdout), "a: 1 pieces, 1 written, 0 removed\n", "{output:?}");
+}
