@@ -40,7 +40,7 @@ pub(super) async fn retry(RetryArgs { ids, workflow, label, remote }: RetryArgs)
             workflow::compile(file, &request.workflow_source)?;
         }
     }
-    let selection = Selection { ids, workflow: name, label, remote };
+    let selection = Selection { ids, workflow: name, label, trials: false, remote };
     let retried = selection.each(&["failed"], "retried", |client| {
         client.call(&RETRY).body(&request).idempotency_key(&random_key())
     });

@@ -33,6 +33,9 @@ pub(crate) struct Selection {
     /// Instead of ids: all sessions with this label, as key=value.
     #[arg(long, conflicts_with = "ids")]
     pub(super) label: Option<String>,
+    /// Whether a search finds trials too.
+    #[arg(skip)]
+    pub(super) trials: bool,
     #[command(flatten)]
     pub(super) remote: Remote,
 }
@@ -49,7 +52,14 @@ impl Selection {
         let (client, is_search) = (self.remote.client()?, self.ids.is_empty());
         let ids = if is_search {
             let filter = ListQuery { workflow: self.workflow, label: self.label, ..ListQuery::default() };
-            matching(&client, filter, statuses).await?
+            let is_unknown = |problem: &Problem| problem.code == "invalid_request";
+            match matching(&client, ListQuery { trials: self.trials, ..filter.clone() }, statuses).await {
+                // A node of release 0.4 has no trials, and refuses that parameter.
+                Err(error) if self.trials && error.downcast_ref::<Problem>().is_some_and(is_unknown) => {
+                    matching(&client, filter, statuses).await?
+                }
+                found => found?,
+            }
         } else {
             self.ids
         };

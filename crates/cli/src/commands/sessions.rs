@@ -291,6 +291,8 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Retry { args } => return retry(args).await,
         Command::Delete { selection, status } => {
             let statuses = status.as_deref().map_or_else(|| ENDED.to_vec(), |status| vec![status]);
+            // A trial has the labels and the data of its original, and may outlive that.
+            let selection = Selection { trials: true, ..selection };
             return selection.each(&statuses, "deleted", |client| client.call(&sessions::DELETE)).await;
         }
     }

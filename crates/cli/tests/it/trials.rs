@@ -2,7 +2,10 @@
 
 use providers::simulated::{Options, Rule};
 use reqwest::{Method, StatusCode};
-use sdk::api::{RecordedCall, Save, Saved, Task, from_worker, outcome, saved_result, to_worker};
+use sdk::api::{
+    Awaited, ChildCall, RecordedCall, Save, Saved, Task, TaskWaits, awaited, from_worker, outcome,
+    saved_result, to_worker,
+};
 use serde_json::{Value, json};
 use testkit::wait_until;
 
@@ -73,6 +76,12 @@ async fn an_evaluation_calls_no_tool_and_asks_nobody() {
     until_asked(&node, 0).await;
     assert_eq!((listed(&node, "").await, listed(&node, "?trials=true").await), (1, 3));
 
+    let mut other = shop("refund", "Help.");
+    other["name"] = "other".into();
+    try_out(&node, id, &json!({"workflow_source": other.to_string()})).await;
+    let deleted = text(&run(&node, &["sessions", "delete", "--workflow", "other"]));
+    assert!(deleted.contains("deleted 1 session"), "{deleted}");
+
     let live = try_out(&node, id, &json!({"live": ["refund"]})).await;
     assert_eq!(std::fs::read_to_string(&made).unwrap(), "call\ncall\n", "{live}");
 
@@ -112,6 +121,9 @@ async fn a_handler_in_a_trial_gets_recorded_results_and_its_questions_stay_out_o
     let id = &handle(&node, &mut worker).await;
     let (status, _) = node.post(&format!("/v1/sessions/{id}/trials"), &json!({})).await;
     assert_eq!(status, StatusCode::BAD_REQUEST, "without a queue, nothing would run");
+    let unknown = json!({"queues": ["desk"], "version": "v9"});
+    let (status, _) = node.post(&format!("/v1/sessions/{id}/trials"), &unknown).await;
+    assert_eq!(status, StatusCode::BAD_REQUEST, "no worker has had that version");
 
     let play = async {
         let task = worker.task().await;
@@ -134,7 +146,101 @@ async fn a_handler_in_a_trial_gets_recorded_results_and_its_questions_stay_out_o
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_worker_that_knows_no_trials_gets_none() {
+async fn equal_questions_get_their_decisions_in_order_whatever_their_names() {
+    let (node, mut worker) = start_with(true).await;
+    let id = &node.start_inline(&desk(), &json!({})).await;
+    let mut task = worker.task().await;
+    for (name, decision) in [("pay:a", "approve"), ("pay:b", "reject")] {
+        worker.wait(&task, vec![(name, question(""))]);
+        until_asked(&node, 1).await;
+        let (status, _) =
+            node.post(&format!("/v1/sessions/{id}/approve"), &json!({"decision": decision})).await;
+        assert_eq!(status, StatusCode::OK);
+        task = worker.task().await;
+    }
+    worker.end(&task, outcome::Result::OutputJson("1".into()));
+    node.until(id, &["completed"]).await;
+
+    let play = async {
+        let mut task = worker.task().await;
+        for (name, decision) in [("pay:c", "approve"), ("pay:d", "reject")] {
+            worker.wait(&task, vec![(name, question(""))]);
+            task = worker.task().await;
+            assert_eq!(received(&task)["decision"], decision);
+        }
+        worker.end(&task, outcome::Result::OutputJson("1".into()));
+    };
+    let request = json!({"queues": ["desk"]});
+    let (trial, ()) = tokio::join!(try_out(&node, id, &request), play);
+    assert!(findings(&trial).is_empty(), "{trial}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn equal_children_get_their_own_results_before_a_signal_that_came_later() {
+    let (node, mut worker) = start_with(true).await;
+    let child = || awaited::Event::Child(ChildCall { queue: "desk".into(), ..ChildCall::default() });
+    let stop = || ("stop", awaited::Event::Signal("stop".into()));
+    let id = &node.start_inline(&desk(), &json!({})).await;
+    let mut task = worker.task().await;
+    for (name, state) in [("poll", "open"), ("poll#2", "done")] {
+        worker.wait(&task, vec![(name, child()), stop()]);
+        let called = worker.task().await;
+        worker.save(&called, &[("tool", &json!(7), json!(state))]).await;
+        worker.end(&called, outcome::Result::OutputJson("1".into()));
+        task = worker.task().await;
+    }
+    worker.wait(&task, vec![stop()]);
+    node.post(&format!("/v1/sessions/{id}/signal"), &json!({"name": "stop", "payload": "now"})).await;
+    let task = worker.task().await;
+    worker.end(&task, outcome::Result::OutputJson("1".into()));
+    node.until(id, &["completed"]).await;
+
+    let play = async {
+        let mut task = worker.task().await;
+        for (name, state) in [("poll", "open"), ("poll#2", "done")] {
+            worker.wait(&task, vec![(name, child()), stop()]);
+            let called = worker.task().await;
+            assert_ne!(called.session, task.session, "the signal has overtaken the child");
+            let recorded = ask(&mut worker, &called, "tool 7", "7").await.recorded.unwrap();
+            assert_eq!(recorded.result, Some(saved_result::Result::OutputJson(json!(state).to_string())));
+            worker.end(&called, outcome::Result::OutputJson("1".into()));
+            task = worker.task().await;
+        }
+        worker.wait(&task, vec![stop()]);
+        let task = worker.task().await;
+        assert_eq!(received(&task), "now");
+        worker.end(&task, outcome::Result::OutputJson("1".into()));
+    };
+    let request = json!({"queues": ["desk"]});
+    let (trial, ()) = tokio::join!(try_out(&node, id, &request), play);
+    assert_eq!(trial["status"], "completed", "{trial}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn time_stops_for_a_trial_that_would_never_end() {
+    let (node, mut worker) = start_with(true).await;
+    let id = &handle(&node, &mut worker).await;
+    let play = async {
+        loop {
+            let task = worker.task().await;
+            let waits = vec![Awaited { name: "sleep".into(), for_ms: 86_400_000, event: None }];
+            let sleep = outcome::Result::Waits(TaskWaits { waits });
+            worker.end(
+                &task,
+                if task.saved.is_empty() { sleep } else { outcome::Result::RenewJson("1".into()) },
+            );
+        }
+    };
+    let request = json!({"queues": ["desk"]});
+    let trial = tokio::select! {
+        trial = try_out(&node, id, &request) => trial,
+        () = play => unreachable!(),
+    };
+    assert_eq!(trial["error"]["code"], "not_recorded", "{trial}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_worker_that_takes_no_trials_gets_none() {
     let (node, mut worker) = start_with(false).await;
     let id = &handle(&node, &mut worker).await;
     let trial = try_out(&node, id, &json!({"queues": ["desk"]})).await;

@@ -8,7 +8,7 @@ use machine::{Failure, FailureClass, Node, NodeKind, Read as _, ScopeKind, Scope
 use proto::api::{Awaited, awaited::Event};
 use workers::{
     Assignment, Ended, Lease, OfferResult, QueueKey, Rank, Slot, TaskId, TaskResult,
-    conversation::add_exchange, resolution, short_text, until_durable,
+    conversation::add_exchange, resolution, short_text, trials::is_trial, until_durable,
 };
 use workflow::{Resources, Spec, Task};
 
@@ -122,7 +122,7 @@ pub(crate) async fn await_outcome(job: &Job, mut lease: Lease, started_at: Times
     match ended {
         Ok(Ended::Finished(delivery)) => {
             let accepted = match (resolution(&delivery.result), &delivery.result) {
-                (_, TaskResult::Waits(wait)) if is_trial(job) => {
+                (_, TaskResult::Waits(wait)) if is_trial(&job.context.group, job.work.session) => {
                     let event = (!wait.signal.is_empty()).then(|| Event::Signal(wait.signal.clone()));
                     let awaited = [Awaited { name: wait.name.clone(), for_ms: wait.for_ms, event }];
                     Box::pin(waits::wait_for_any(job, started_at, &awaited)).await
@@ -157,10 +157,6 @@ pub(crate) async fn await_outcome(job: &Job, mut lease: Lease, started_at: Times
             job.propose(started_at, transient("timeout", message), None).await;
         }
     }
-}
-
-fn is_trial(job: &Job) -> bool {
-    job.context.group.latest().session(job.work.session).is_some_and(|row| row.trial().is_some())
 }
 
 /// Timeout of one attempt of the step in milliseconds; 0 for none.

@@ -117,10 +117,11 @@ impl Own<'_, '_> {
             // Those are told apart by their arguments.
             Some(source) if !self.place.is_in_own_call => {
                 let own = request(&self.rows.values, self.step, spec);
-                own != self.with_original(source, |values, definition| {
+                let recorded = self.with_original(source, |values, definition| {
                     let node = definition.nodes.get(usize::from(source.step.node))?;
                     request(values, source.step, &Spec::parse(&node.spec).ok()?)
-                })?
+                })?;
+                own.is_none() || own != recorded
             }
             _ => false,
         };
@@ -158,7 +159,13 @@ impl Own<'_, '_> {
             let shown =
                 self.with_original(source, |values, _| whole(values, values.to_approve(source.step)))??;
             if json_hash(&shown) == json_hash(&value) {
-                return self.replay(Some(source), false);
+                return Ok(match self.replay(Some(source), false)? {
+                    // With its fields in another order, it would pass for an edit.
+                    (Some(Resolution::Completed(output)), _) if output == shown => {
+                        (Some(Resolution::Completed(value)), None)
+                    }
+                    verdict => verdict,
+                });
             }
         }
         if !self.trial.live.is_empty() {

@@ -1,9 +1,12 @@
 //! What ends the waits of a handler in a trial, for which no signal comes, nobody decides, and no time has to pass.
 
-use machine::{Failure, Finding, SavedResult, StepDetail, Trial, limits};
+use machine::{Failure, Finding, Part, SavedResult, Trial, limits};
 use proto::api::{Awaited, Question, awaited::Event, saved_result};
 use serde_json::json;
-use workers::trials::{NOT_RECORDED, Place, Recording, Source, not_recorded};
+use workers::{
+    conversation::results,
+    trials::{NOT_RECORDED, Place, Recording, Source, not_recorded, question_hash},
+};
 
 use super::note;
 use crate::{
@@ -12,9 +15,9 @@ use crate::{
     values::Error,
 };
 
-/// How many more results than its original a task may have, before time no longer passes for it. A handler that waits
-/// for a signal in a loop would otherwise never end.
-const FURTHER_RESULTS_MAX: usize = 1_000;
+/// How many events a trial may have beyond twice its original's, before nothing more is made up for it. A handler that
+/// sleeps, renews itself or asks in a loop would otherwise call models without end.
+const FURTHER_EVENTS_MAX: u64 = 300;
 
 /// What happens to a task that waits.
 pub(crate) enum Arrival {
@@ -29,7 +32,11 @@ pub(crate) async fn arrival(job: &Job, waits: &[Awaited]) -> Result<Option<Arriv
     let found = job.read(|rows| {
         let place = Place::in_trial(rows.view, job.work.session, job.work.step);
         let (place, trial) = place.zip(rows.session.trial()).ok_or(Error::Missing(rows.session.next_seq))?;
-        choose(rows, (trial, &place), waits)
+        let recording = Recording::of(rows.view, rows.session);
+        let asks = waits.iter().any(is_question);
+        let saved =
+            if asks { results(rows.view, job.work.session, job.work.step, &[""]) } else { Vec::new() };
+        Waiter { rows, trial, recording: &recording, task: (&place, rows.row.renewals), saved }.choose(waits)
     })?;
     let Some((arrival, finding)) = found else { return Ok(None) };
     let name = finding.as_ref().map(|finding| finding.name.clone()).unwrap_or_default();
@@ -37,69 +44,121 @@ pub(crate) async fn arrival(job: &Job, waits: &[Awaited]) -> Result<Option<Arriv
     arrival.map(Some).ok_or_else(|| permanent(NOT_RECORDED, not_recorded(&name)))
 }
 
-fn choose(
-    rows: &StepRows<'_>,
-    (trial, place): (&Trial, &Place),
-    waits: &[Awaited],
-) -> Result<(Option<Arrival>, Option<Finding>), Error> {
-    let (recording, task) = (Recording::of(rows.view, rows.session), (place, rows.row.renewals));
-    let is_child = |wait: &&Awaited| matches!(wait.event, Some(Event::Child(_)));
-    let children = || waits.iter().filter(is_child).cloned();
-    let elapse = |wait: &Awaited| {
-        let timer = Awaited { name: wait.name.clone(), for_ms: 1, event: None };
-        Some(Arrival::Waits(children().chain([timer]).collect()))
-    };
-    let recorded = waits.iter().filter_map(|wait| Some((recorded(rows, (&recording, task), wait)?, wait)));
-    if let Some((source, wait)) = recorded.min_by_key(|(source, _)| source.seq) {
-        let result =
-            source.result(rows.view, limits::LARGE_VALUE_BYTES_MAX).ok_or(Error::Missing(source.seq))?;
-        let Some(saved_result::Result::OutputJson(json)) = result.result else {
-            return Ok((elapse(wait), None));
-        };
-        return Ok((Some(result_of(wait, json)), None));
-    }
-    for wait in waits {
-        if let Some(Event::Question(question)) = &wait.event {
-            let kind = if trial.live.is_empty() { Finding::ASSUMED } else { Finding::MISSING };
-            let finding = Finding::new(kind, &question.prompt, &question.value_json);
-            return Ok((Some(result_of(wait, decision(question, trial.live.is_empty()))), Some(finding)));
-        }
-    }
-    if children().next().is_some() {
-        return Ok((Some(Arrival::Waits(children().collect())), None));
-    }
-    let results = if let StepDetail::Saved { results, .. } = rows.row.detail { results as usize } else { 0 };
-    let first = waits.iter().filter(|wait| wait.for_ms > 0).min_by_key(|wait| wait.for_ms);
-    if let Some(wait) = first.filter(|_| results < recording.count + FURTHER_RESULTS_MAX) {
-        return Ok((elapse(wait), None));
-    }
-    let name = waits.first().map_or("", |wait| match &wait.event {
-        Some(Event::Signal(signal)) => signal,
-        _ => &wait.name,
-    });
-    Ok((None, Some(Finding::new(Finding::MISSING, name, ""))))
+/// A task of a trial that waits.
+struct Waiter<'a, 'r> {
+    rows: &'a StepRows<'r>,
+    trial: &'a Trial,
+    recording: &'a Recording,
+    task: (&'a Place, u32),
+    /// Its results without a kind, among which are the decisions that it has got.
+    saved: Vec<SavedResult>,
 }
 
-/// How the original's wait has ended, if it had this one.
-fn recorded<'a>(
-    rows: &StepRows<'_>,
-    (recording, task): (&'a Recording, (&Place, u32)),
-    wait: &Awaited,
-) -> Option<&'a Source> {
-    let by_name = recording.wait(task, &wait.name);
-    let result = by_name.and_then(|source| source.result(rows.view, limits::MESSAGE_BYTES_MAX)?.result);
-    let has_elapsed = matches!(result, Some(saved_result::Result::Elapsed(_)));
-    let timeout = by_name.filter(|_| has_elapsed && wait.for_ms > 0);
-    match &wait.event {
-        Some(Event::Signal(_)) if !has_elapsed => by_name,
-        Some(Event::Question(question)) => {
-            let asked = (question.prompt.as_str(), value(question).as_bytes());
-            recording.decision(task, &wait.name, asked).or(timeout)
+impl Waiter<'_, '_> {
+    fn choose(&self, waits: &[Awaited]) -> Result<(Option<Arrival>, Option<Finding>), Error> {
+        // Waits end in the original's order, so that no signal overtakes a child or a question that it has followed.
+        let ends = waits.iter().filter_map(|wait| {
+            let source = self.recorded(wait);
+            Some((source.or_else(|| self.counterpart(wait))?.seq, wait, source))
+        });
+        let first = ends.min_by_key(|(seq, ..)| *seq);
+        if let Some((_, wait, Some(source))) = first {
+            let result = source.result(self.rows.view, limits::LARGE_VALUE_BYTES_MAX);
+            let arrival = match result.ok_or(Error::Missing(source.seq))?.result {
+                Some(saved_result::Result::OutputJson(json)) => result_of(wait, json),
+                _ => elapse(waits, wait),
+            };
+            return Ok((Some(arrival), None));
         }
-        Some(Event::Signal(_)) | None => timeout,
-        // The child of a trial may be quicker.
-        Some(Event::Child(_)) => None,
+        let next = first
+            .map(|(_, wait, _)| wait)
+            .or_else(|| waits.iter().find(|wait| is_question(wait)))
+            .or_else(|| waits.iter().find(|wait| is_child(wait)))
+            .or_else(|| waits.iter().filter(|wait| wait.for_ms > 0).min_by_key(|wait| wait.for_ms));
+        let Some(wait) = next.or_else(|| waits.first()) else { return Ok((None, None)) };
+        let has_room = self.rows.session.next_seq.0 < 2 * self.recording.events + FURTHER_EVENTS_MAX;
+        let missing = |name: &str| (None, Some(Finding::new(Finding::MISSING, name, "")));
+        Ok(match &wait.event {
+            Some(Event::Child(_)) => (Some(Arrival::Waits(children(waits))), None),
+            Some(Event::Question(question)) if has_room => {
+                let is_approved = self.trial.live.is_empty();
+                let kind = if is_approved { Finding::ASSUMED } else { Finding::MISSING };
+                let finding = Finding::new(kind, &question.prompt, &question.value_json);
+                (Some(result_of(wait, decision(question, is_approved))), Some(finding))
+            }
+            _ if has_room && wait.for_ms > 0 => (Some(elapse(waits, wait)), None),
+            Some(Event::Signal(signal)) => missing(signal),
+            Some(Event::Question(_)) | None => missing(&wait.name),
+        })
     }
+
+    /// How the original's wait has ended, if it had this one.
+    fn recorded(&self, wait: &Awaited) -> Option<&Source> {
+        let by_name = self.recording.wait(self.task, &wait.name);
+        let result =
+            by_name.and_then(|source| source.result(self.rows.view, limits::MESSAGE_BYTES_MAX)?.result);
+        let has_elapsed = matches!(result, Some(saved_result::Result::Elapsed(_)));
+        let timeout = by_name.filter(|_| has_elapsed && wait.for_ms > 0);
+        match &wait.event {
+            Some(Event::Signal(_)) if !has_elapsed => by_name,
+            Some(Event::Question(question)) => self.answer(wait, question, timeout),
+            Some(Event::Signal(_)) | None => timeout,
+            // The child of a trial may be quicker.
+            Some(Event::Child(_)) => None,
+        }
+    }
+
+    /// The second of equal questions gets the second decision. Their names say little: an added question shifts the
+    /// numbers, and adapters name one after the id of its call.
+    fn answer<'s>(
+        &'s self,
+        wait: &Awaited,
+        question: &Question,
+        timeout: Option<&'s Source>,
+    ) -> Option<&'s Source> {
+        let hash = question_hash(&question.prompt, value(question).as_bytes());
+        let ([decided, undecided], mark) = (self.recording.answers(self.task, &hash), mark(question));
+        let earlier = self.saved.iter().filter(|saved| saved.part.as_deref() == Some(&mark)).count();
+        timeout
+            .filter(|timeout| undecided.iter().any(|other| other.seq == timeout.seq))
+            .or_else(|| decided.get(earlier).copied())
+            .or_else(|| undecided.first().copied().filter(|_| wait.for_ms > 0))
+            .or(timeout)
+    }
+
+    /// The end of the original's child or question of the same name, which says only when it is this one's turn.
+    fn counterpart(&self, wait: &Awaited) -> Option<&Source> {
+        match &wait.event {
+            Some(Event::Child(_)) => self.recording.result(self.task, &wait.name),
+            Some(Event::Question(_)) => self.recording.wait(self.task, &wait.name),
+            Some(Event::Signal(_)) | None => None,
+        }
+    }
+}
+
+fn is_question(wait: &Awaited) -> bool {
+    matches!(wait.event, Some(Event::Question(_)))
+}
+
+fn is_child(wait: &Awaited) -> bool {
+    matches!(wait.event, Some(Event::Child(_)))
+}
+
+fn children(waits: &[Awaited]) -> Vec<Awaited> {
+    waits.iter().filter(|wait| is_child(wait)).cloned().collect()
+}
+
+/// Lets the time of one of the waits be over.
+fn elapse(waits: &[Awaited], wait: &Awaited) -> Arrival {
+    let mut instead = children(waits);
+    instead.push(Awaited { name: wait.name.clone(), for_ms: 1, event: None });
+    Arrival::Waits(instead)
+}
+
+/// What is saved with a decision, so that an equal question does not get it again.
+fn mark(question: &Question) -> Part {
+    let hash = question_hash(&question.prompt, value(question).as_bytes());
+    Part { input: Some(json!({"question": hash}).to_string().into()), ..Part::default() }
 }
 
 fn value(question: &Question) -> &str {
@@ -121,5 +180,7 @@ fn result_of(wait: &Awaited, json: String) -> Arrival {
     let result = workflow::payload::normalize(json.into()).map_err(|error| {
         permanent("invalid_wait", format!("the value of {:?} is not JSON: {error}", wait.name))
     });
-    Arrival::Result(SavedResult { name: wait.name.clone(), result, part: None })
+    let part =
+        if let Some(Event::Question(question)) = &wait.event { Some(Box::new(mark(question))) } else { None };
+    Arrival::Result(SavedResult { name: wait.name.clone(), result, part })
 }

@@ -86,7 +86,15 @@ impl<R: Read> Values<'_, R> {
             return Ok(None);
         };
         let event = self.view.event(self.session, seq).filter(|event| event.step == Some(approval));
-        if !event.is_some_and(|event| matches!(event.data, EventData::ApprovalDecided { .. })) {
+        let is_edited = event.is_some_and(|event| match event.data {
+            EventData::ApprovalDecided { .. } => true,
+            // A trial has only the outcome of its original's decision.
+            EventData::StepCompleted { output: Some(output), .. } => {
+                self.stored_output(self.to_approve(approval)).is_some_and(|shown| shown != output)
+            }
+            _ => false,
+        });
+        if !is_edited {
             return Ok(None);
         }
         let value = match self.within(EDIT_BYTES_MAX).text(OutputRef::Event(seq)) {

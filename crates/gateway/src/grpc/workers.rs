@@ -378,8 +378,8 @@ impl Outgoing {
 }
 
 fn refusal_of_trial() -> TaskResult {
-    let message = "this worker would run the parts of a trial for real: use the Python or TypeScript SDK of release \
-                   0.5 or later";
+    let message = "this worker takes no trials, in which its code outside of parts would run for real: if that code \
+                   changes nothing, give the `Worker` of Python or TypeScript the option `trials`";
     TaskResult::Failed { code: error::NOT_SUPPORTED.name.into(), message: message.into(), permanent: true }
 }
 

@@ -6,10 +6,11 @@ use api::{
     ApiError, Result, error,
     sessions::{RecordedTools, TrialRequest},
 };
-use ids::{Seq, SessionId, TRACE_LABEL};
+use ids::{Seq, SessionId, ShardId, TRACE_LABEL};
 use machine::{
     Admission, Command, Definition, Feature, NodeKind, OnExceeded, Outcome, Priority, Read, SessionLimits,
-    SessionRow, SessionStatus, StartSession, TRIAL_LABEL, Trial, hash, limits, read_conversation,
+    SessionRow, SessionStatus, StartSession, TRIAL_LABEL, Trial, hash, known_versions, limits,
+    read_conversation,
 };
 use tokio::task::block_in_place;
 use workflow::payload::Payload;
@@ -47,6 +48,7 @@ impl Starts {
                 return self.respond_to_copy(group, id, false).await;
             }
         }
+        self.check_tried_version(tenant, &request).await?;
         let (row, recorded) = read_owned(group, tenant, original)?;
         let (release, definition) = Box::pin(self.tried(tenant, (&row, recorded), &request)).await?;
         let inputs = &self.workflows.declared(&definition).inputs;
@@ -89,6 +91,22 @@ impl Starts {
             Outcome::Started { session, created } => self.respond_to_copy(group, session, created).await,
             _ => Err(ApiError::new(error::INTERNAL, "unexpected outcome of a start")),
         }
+    }
+
+    /// Refuses a version that no worker has had, for which the trial would wait until its time is over.
+    async fn check_tried_version(&self, tenant: &str, request: &TrialRequest) -> Result<()> {
+        let Some(version) = &request.version else { return Ok(()) };
+        let catalog = self.shards.group(ShardId(0))?;
+        self.shards.read(catalog).await?;
+        let known = checked(&catalog.latest(), |view| Ok(known_versions(view, tenant)))?;
+        for queue in &request.queues {
+            if !known.iter().any(|of| of.queue == *queue && of.version == *version) {
+                return Err(ApiError::invalid(format!(
+                    "version: no worker of the queue `{queue}` has had {version:?}; start one, or name another"
+                )));
+            }
+        }
+        Ok(())
     }
 
     /// The workflow of a trial.

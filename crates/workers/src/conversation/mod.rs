@@ -14,9 +14,9 @@ mod turn;
 pub use self::{
     history::{Question, Summary, UsedTool, Window, cut, late_note, tokens},
     requests::{ApprovalId, WITHDRAWN, withdraw},
-    turn::{add_exchange, opening},
+    turn::{add_exchange, opening, results},
 };
 pub(crate) use self::{
     requests::answer,
-    turn::{OPENING, Pin, results},
+    turn::{OPENING, Pin},
 };

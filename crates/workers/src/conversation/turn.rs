@@ -177,8 +177,8 @@ pub fn add_exchange(
     Some(replied.unwrap_or(resolution))
 }
 
-/// The calls of tools that a task has saved, and the results that begin and end its turn, newest first.
-pub(crate) fn results(view: &impl Read, session: SessionId, step: StepId) -> Vec<SavedResult> {
+/// The results that a task has saved with parts of these kinds, newest first.
+pub fn results(view: &impl Read, session: SessionId, step: StepId, kinds: &[&str]) -> Vec<SavedResult> {
     let (mut results, mut next) = (Vec::new(), None);
     if let Some(StepDetail::Saved { last, .. }) = view.step(session, step).map(|row| row.detail) {
         next = Some(last);
@@ -186,7 +186,6 @@ pub(crate) fn results(view: &impl Read, session: SessionId, step: StepId) -> Vec
     while let Some(event) = next.and_then(|seq| view.event(session, seq)) {
         next = match event.data {
             EventData::ResultSaved { previous, saved } => {
-                let kinds = [Part::CONVERSATION, Part::TURN, Part::TOOL];
                 if saved.part.as_ref().is_some_and(|part| kinds.contains(&part.kind.as_str())) {
                     results.push(saved);
                 }
@@ -230,7 +229,7 @@ fn reply(
     step: StepId,
     output: &machine::Value,
 ) -> Option<Resolution> {
-    let results = results(view, id, step);
+    let results = results(view, id, step, &[Part::CONVERSATION, Part::TURN, Part::TOOL]);
     let first = results.last()?;
     let pin = Pin::of(first.part.as_deref())?;
     let ending =

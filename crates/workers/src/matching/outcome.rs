@@ -120,7 +120,9 @@ impl Matching {
         if current > Some(dispatch) {
             return until_durable(group, id.session).await.then_some(false);
         }
-        let Some(resolution) = resolution(&result) else {
+        // Only a job can end the wait of a trial, for which no signal would ever come.
+        let needs_job = matches!(result, TaskResult::Waits(_)) && crate::trials::is_trial(group, id.session);
+        let Some(resolution) = resolution(&result).filter(|_| !needs_job) else {
             // The task gets a job or another dispatch soon, unless it waits already.
             let is_ready = {
                 let view = group.latest();

@@ -17,7 +17,7 @@ use machine::{
 pub(crate) use self::parts::answer;
 pub use self::{
     place::{Place, ToolCall, json_hash},
-    recording::{Recording, Source},
+    recording::{Recording, Source, question_hash},
 };
 
 /// The code of the failure of a call that a trial does not make.
@@ -27,6 +27,12 @@ pub const NOT_RECORDED: &str = "not_recorded";
 #[must_use]
 pub fn not_recorded(name: &str) -> String {
     format!("`{name}` was not run: this session is a trial, and the original has no result for such a call")
+}
+
+/// Whether a session is a trial, or the child of one.
+#[must_use]
+pub fn is_trial(group: &Group, session: SessionId) -> bool {
+    group.latest().session(session).is_some_and(|row| row.trial().is_some())
 }
 
 /// Adds a finding to a trial. Returns `None` if it is not known whether that has worked.

@@ -102,11 +102,8 @@ fn of_tool<'a>(
     (recording, task): (&'a Recording, (&Place, u32)),
     call: &RecordedCall,
 ) -> Verdict<'a> {
-    let mut earlier = results(view, id.session, id.step);
-    earlier.retain(|saved| {
-        saved.part.as_ref().is_some_and(|part| part.kind == Part::TOOL)
-            && names_tool(&stem(&saved.name), &call.tool)
-    });
+    let mut earlier = results(view, id.session, id.step, &[Part::TOOL]);
+    earlier.retain(|saved| names_tool(&stem(&saved.name), &call.tool));
     let arguments = json_hash(call.input_json.as_bytes());
     let equal = earlier.iter().filter(|saved| input_hash(saved) == arguments).count();
     if let Some(source) = recording.tool_calls(task, &call.tool, Some(arguments)).get(equal).copied() {

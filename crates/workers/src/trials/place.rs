@@ -3,7 +3,9 @@
 use std::{collections::HashMap, sync::Arc};
 
 use ids::{ScopeId, Seq, SessionId, StepId};
-use machine::{Definition, EventData, NodeKind, Read, ScopeKind, ScopeRow, StepDetail, hash, limits};
+use machine::{
+    Definition, EventData, NodeKind, Parent, Read, ScopeKind, ScopeRow, StepDetail, WaitKind, hash, limits,
+};
 use offload::offload;
 use serde::Deserialize;
 use serde_json::Value;
@@ -40,7 +42,7 @@ pub struct Place {
     pub(super) around: u128,
     /// The innermost call that it belongs to.
     pub call: Option<ToolCall>,
-    /// The step that has made that call.
+    /// The step that has made that call, and for a handler's child also the name of its wait.
     pub(super) caller: String,
     /// Whether that step is in the same session.
     pub is_in_own_call: bool,
@@ -56,6 +58,11 @@ impl Place {
     #[must_use]
     pub fn title(&self) -> &str {
         self.call.as_ref().map_or(&self.name, |call| &call.tool)
+    }
+
+    /// What tells a task from others whose results have the same keys.
+    pub(super) fn owner(&self) -> String {
+        format!("{} {}", self.caller, self.name)
     }
 }
 
@@ -77,11 +84,13 @@ pub(super) struct Places<'a, R> {
     /// The session at which places begin, even if it is a child.
     root: Option<SessionId>,
     calls: HashMap<(SessionId, ScopeId), ToolCall>,
+    /// The names of the waits for children, which the row of a task has only while they are open.
+    pub(super) waits: HashMap<SessionId, String>,
 }
 
 impl<'a, R: Read> Places<'a, R> {
     pub(super) fn new(view: &'a R, root: Option<SessionId>) -> Self {
-        Self { view, root, calls: HashMap::new() }
+        Self { view, root, calls: HashMap::new(), waits: HashMap::new() }
     }
 
     pub(super) fn find(&mut self, session: SessionId, mut step: StepId) -> Option<Place> {
@@ -90,6 +99,7 @@ impl<'a, R: Read> Places<'a, R> {
         let mut around = Vec::new();
         loop {
             let scope = self.view.scope(id, step.scope)?;
+            let mut wait = String::new();
             let call = if let Some(parent) = scope.parent {
                 let call = match scope.kind {
                     ScopeKind::Call { .. } => Some(self.call(id, parent, step.scope)?),
@@ -104,12 +114,18 @@ impl<'a, R: Read> Places<'a, R> {
                 let child = std::mem::replace(&mut id, parent.session);
                 (definition, step) = (self.definition(id)?, parent.step);
                 let is_of_task = definition.nodes.get(usize::from(step.node))?.kind != NodeKind::Child;
-                if is_of_task { Some(self.child_call(child, &row.workflow)?) } else { None }
+                if is_of_task {
+                    wait = self.wait_name(parent, child).unwrap_or_default();
+                    Some(self.child_call(child, &row.workflow)?)
+                } else {
+                    None
+                }
             };
             let caller = name(&definition, step)?.to_owned();
             around.extend(call.as_ref().map(|call| call.tool.clone()));
             if call.is_some() && place.call.is_none() {
-                (place.call, place.caller, place.is_in_own_call) = (call, caller, id == session);
+                (place.call, place.caller, place.is_in_own_call) =
+                    (call, format!("{caller} {wait}"), id == session);
             } else {
                 around.push(caller);
             }
@@ -120,6 +136,13 @@ impl<'a, R: Read> Places<'a, R> {
 
     fn definition(&self, session: SessionId) -> Option<Arc<Definition>> {
         self.view.definition(self.view.session(session)?.definition)
+    }
+
+    fn wait_name(&self, parent: Parent, child: SessionId) -> Option<String> {
+        self.waits.get(&child).cloned().or_else(|| {
+            let waits = self.view.step(parent.session, parent.step)?.waits;
+            waits.into_iter().find(|wait| wait.kind == WaitKind::Child(child)).map(|wait| wait.name)
+        })
     }
 
     fn child_call(&self, child: SessionId, workflow: &str) -> Option<ToolCall> {

@@ -7,8 +7,8 @@ use std::{
 
 use ids::{Digest, Seq, SessionId, StepId};
 use machine::{
-    Event, EventData, Key, NodeKind, Part, Read, Row, SavedResult, SessionRow, WaitKind, hash, limits,
-    rows_in_pages,
+    Event, EventData, Key, NewWait, NodeKind, Part, Read, Row, SavedResult, SessionRow, WaitKind, hash,
+    limits, rows_in_pages,
 };
 use offload::offload;
 use proto::api;
@@ -79,7 +79,9 @@ pub struct Recording {
     /// Each list is in the order of the events.
     sources: HashMap<u128, Vec<Source>>,
     /// The number of their entries.
-    pub count: usize,
+    count: usize,
+    /// The number of events in all of the sessions.
+    pub events: u64,
 }
 
 /// The name that a handler has given to the call with this stored name.
@@ -106,13 +108,14 @@ fn step_key(place: &Place, has_arguments: bool) -> u128 {
 
 /// The key of something in the journal of a task that has started over `renewals` times.
 fn task_key((place, renewals): (&Place, u32), kind: &str, subject: &str) -> u128 {
-    let arguments = place.call.as_ref().map_or(0, |call| call.arguments);
-    hash(&[kind, &place.around.to_string(), &arguments.to_string(), &renewals.to_string(), subject])
+    let call = place.call.as_ref().map(|call| format!("{} {}", call.arguments, call.earlier[0]));
+    hash(&[kind, &place.around.to_string(), &call.unwrap_or_default(), &renewals.to_string(), subject])
 }
 
 /// What a question is about.
-fn question(prompt: &str, value: &[u8]) -> String {
-    format!("{} {prompt}", json_hash(value))
+#[must_use]
+pub fn question_hash(prompt: &str, value: &[u8]) -> String {
+    format!("{:032x}", hash(&[prompt, &json_hash(value).to_string()]))
 }
 
 impl Recording {
@@ -137,7 +140,13 @@ impl Recording {
 
     fn read(view: &impl Read, root: SessionId) -> Self {
         let places = Places::new(view, Some(root));
-        let mut reader = Reader { view, places, recording: Self::default(), unread: vec![root] };
+        let mut reader = Reader {
+            view,
+            places,
+            recording: Self::default(),
+            unread: vec![root],
+            questions: HashMap::new(),
+        };
         let mut next = 0;
         while let Some(&id) = reader.unread.get(next) {
             reader.read_session(id);
@@ -174,7 +183,7 @@ impl Recording {
     /// The result of a task with this stored name, unless that is the call of a tool.
     #[must_use]
     pub fn result(&self, task: (&Place, u32), name: &str) -> Option<&Source> {
-        self.get(task_key(task, "result", name), &task.0.name).pop()
+        self.get(task_key(task, "result", name), &task.0.owner()).pop()
     }
 
     /// The first result of a task's turn in a conversation.
@@ -186,21 +195,13 @@ impl Recording {
     /// The end of the wait with this stored name.
     #[must_use]
     pub fn wait(&self, task: (&Place, u32), name: &str) -> Option<&Source> {
-        self.get(task_key(task, "wait", name), &task.0.name).pop()
+        self.get(task_key(task, "wait", name), &task.0.owner()).pop()
     }
 
-    /// The decision about this very prompt and value.
+    /// The ends of the questions with this [`question_hash`]: those that were decided, and those whose time ran out.
     #[must_use]
-    pub fn decision(
-        &self,
-        task: (&Place, u32),
-        name: &str,
-        (prompt, value): (&str, &[u8]),
-    ) -> Option<&Source> {
-        let all = self.get(task_key(task, "question", &question(prompt, value)), &task.0.name);
-        let same = self.wait(task, name).filter(|same| all.iter().any(|other| other.seq == same.seq));
-        // Adapters name a question after the id of its call. A handler that repeats a name asks a second time.
-        same.or_else(|| all.first().copied().filter(|first| first.stem != stem(name)))
+    pub fn answers(&self, task: (&Place, u32), question: &str) -> [Vec<&Source>; 2] {
+        ["decided", "undecided"].map(|kind| self.get(task_key(task, kind, question), &task.0.owner()))
     }
 
     /// The calls of a tool by a task, with these arguments or with any.
@@ -211,7 +212,7 @@ impl Recording {
         arguments: Option<u128>,
     ) -> Vec<&Source> {
         let subject = arguments.map(|arguments| arguments.to_string()).unwrap_or_default();
-        let mut calls = self.get(task_key(task, "tool", &subject), &task.0.name);
+        let mut calls = self.get(task_key(task, "tool", &subject), &task.0.owner());
         calls.retain(|source| names_tool(&source.stem, tool));
         calls
     }
@@ -224,6 +225,8 @@ struct Reader<'a, R> {
     recording: Recording,
     /// The sessions of the tree that have been found.
     unread: Vec<SessionId>,
+    /// The [`question_hash`] of each question that has not ended, by its task and its name.
+    questions: HashMap<(SessionId, StepId, String), String>,
 }
 
 impl<R: Read> Reader<'_, R> {
@@ -231,6 +234,7 @@ impl<R: Read> Reader<'_, R> {
         let view = self.view;
         let Some(row) = view.session(id) else { return };
         let Some(definition) = view.definition(row.definition) else { return };
+        self.recording.events += row.next_seq.0;
         let (mut ends, mut recovered) = (HashMap::new(), HashSet::new());
         let mut tasks: HashMap<StepId, (Option<Place>, u32)> = HashMap::new();
         let events = Key::Event(id, Seq(0))..Key::Event(id, row.next_seq);
@@ -245,11 +249,7 @@ impl<R: Read> Reader<'_, R> {
                     _ = ends.insert(step, event.seq)
                 }
                 EventData::ChildStarted { child, again: false, .. } => self.add_child(id, *child),
-                EventData::WaitOpened(wait) => {
-                    if let WaitKind::Child(child) = wait.kind {
-                        self.add_child(id, child);
-                    }
-                }
+                EventData::WaitOpened(wait) => self.open_wait((id, step), wait),
                 EventData::TaskRenewed { .. }
                 | EventData::ResultSaved { .. }
                 | EventData::TaskResumed { .. } => {
@@ -288,14 +288,21 @@ impl<R: Read> Reader<'_, R> {
         }
     }
 
+    fn open_wait(&mut self, (session, step): (SessionId, StepId), wait: &NewWait) {
+        if let WaitKind::Child(child) = wait.kind {
+            self.places.waits.insert(child, wait.name.clone());
+            self.add_child(session, child);
+        }
+        // Only a question has a value.
+        let value = wait.value.as_ref().filter(|value| machine::value_len(value) <= limits::VALUE_BYTES_MAX);
+        if let Some(value) = value.and_then(|value| self.view.content(value)) {
+            self.questions.insert((session, step, wait.name.clone()), question_hash(&wait.title, &value));
+        }
+    }
+
     fn add_result(&mut self, (session, step): (SessionId, StepId), task: (&Place, u32), event: &Event) {
-        let source = |name: &str| Source {
-            session,
-            step,
-            seq: event.seq,
-            owner: task.0.name.clone(),
-            stem: stem(name),
-        };
+        let source =
+            |name: &str| Source { session, step, seq: event.seq, owner: task.0.owner(), stem: stem(name) };
         match &event.data {
             EventData::ResultSaved { saved, .. } => {
                 let source = source(&saved.name);
@@ -309,22 +316,13 @@ impl<R: Read> Reader<'_, R> {
             EventData::TaskResumed { name, signal, .. } => {
                 let source = source(name);
                 self.recording.add(task_key(task, "wait", name), &source);
-                if let Some(asked) = signal.and_then(|seq| self.asked(session, seq)) {
-                    self.recording.add(task_key(task, "question", &asked), &source);
+                if let Some(question) = self.questions.remove(&(session, step, name.clone())) {
+                    let kind = if signal.is_some() { "decided" } else { "undecided" };
+                    self.recording.add(task_key(task, kind, &question), &source);
                 }
             }
             _ => {}
         }
-    }
-
-    /// The [`question`] that an event decides, if it does.
-    fn asked(&self, session: SessionId, seq: Seq) -> Option<String> {
-        let EventData::ApprovalDecided { question: opened, .. } = self.view.event(session, seq)?.data else {
-            return None;
-        };
-        let EventData::WaitOpened(wait) = self.view.event(session, opened?)?.data else { return None };
-        let value = wait.value.filter(|value| machine::value_len(value) <= limits::VALUE_BYTES_MAX)?;
-        Some(question(&wait.title, &self.view.content(&value)?))
     }
 }
 

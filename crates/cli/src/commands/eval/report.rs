@@ -73,7 +73,9 @@ impl Comparison {
         let input = std::mem::take(&mut trial.input);
         let findings = trial.summary.trial.take().map(|trial| trial.findings).unwrap_or_default();
         let (original, trial) = (Side::new(original), Side::new(trial));
+        let code = |side: &Side| side.error.as_ref().map(|error| error.code.clone());
         let same = original.status.0 == trial.status.0
+            && code(&original) == code(&trial)
             && (&original.output, &original.output_url) == (&trial.output, &trial.output_url);
         Self { input, same, original, trial, findings }
     }
