@@ -12,7 +12,7 @@ case ${1:-} in
     build
     PATH=$target/debug:$target/previous:$PATH deploy/dev/docs-test.sh "$ONLY"
     ;;
-  ui) ## Tests the dashboard in headless Chromium; SCREENSHOTS=DIR gets a picture of every page.
+  ui) ## Tests the dashboard and the example of a chat in headless Chromium; SCREENSHOTS=DIR gets pictures of the former.
     deploy/dev/setup.sh browser
     npm ci --silent --ignore-scripts --prefix crates/dashboard/ui
     npm run --silent --prefix crates/dashboard/ui check
@@ -20,6 +20,11 @@ case ${1:-} in
     npm ci --silent --prefix crates/dashboard/ui-test
     npm ci --silent --prefix crates/sdk/typescript
     for test in test breach regions sign-in cors; do node "crates/dashboard/ui-test/$test.js"; done
+    mapfile -t packages < <(grep -v '^#' crates/sdk/python/adapter-tests/requirements.txt)
+    python=$(deploy/dev/python.sh adapters "${packages[@]}")/python
+    export PYTHONPATH=$PWD/crates/sdk/python/src:$PWD/crates/testkit/python
+    PYTEST_DISABLE_PLUGIN_AUTOLOAD=1 "$python" -B -m pytest -q -p no:cacheprovider docs/examples/support-chat
+    PYTHON=$python node crates/dashboard/ui-test/chat.js
     ;;
   oidc) ## Tests JWTs against a real OpenID Connect issuer, which rotates its keys under load.
     deploy/dev/setup.sh testing

@@ -29,9 +29,11 @@ export async function until(what, look, timeout = TIMEOUT_MS) {
   }
 }
 
-// Starts the program, and collects its output.
-export function orchestra(args) {
-  const child = spawn(process.env.BINARY, args, { stdio: ['ignore', 'pipe', 'pipe'] });
+export const orchestra = (args) => launch(process.env.BINARY, args);
+
+// Starts a program, and collects its output.
+export function launch(program, args, options = {}) {
+  const child = spawn(program, args, { ...options, stdio: ['ignore', 'pipe', 'pipe'] });
   let log = '';
   for (const stream of [child.stdout, child.stderr]) stream.on('data', (data) => { log += data; });
   const ended = new Promise((resolve) => { child.on('exit', resolve); });
@@ -54,9 +56,9 @@ async function serve(file, config, command, running, port) {
 }
 
 // Starts a cluster of one node with further `tables` of configuration, adds it to `running`, and returns its URL.
-export async function startNode(directory, tables, running, port) {
+export async function startNode(directory, tables, running, port, { grpc = 0, peer = 0 } = {}) {
   const http = port ?? await freePort();
-  const config = `[node]\nhttp = "127.0.0.1:${http}"\ngrpc = "127.0.0.1:0"\npeer = "127.0.0.1:0"\nshards = 1\n${tables}`;
+  const config = `[node]\nhttp = "127.0.0.1:${http}"\ngrpc = "127.0.0.1:${grpc}"\npeer = "127.0.0.1:${peer}"\nshards = 1\n${tables}`;
   return serve(join(directory, 'node.toml'), config, ['node', '--found', '--data-dir', join(directory, 'data')], running, http);
 }
 

@@ -2,10 +2,13 @@
 
 A prompt is a script in JSON: for each turn, a list of calls `[tool, arguments]`. After the last turn the model answers
 with the results that it was sent, or with the text that is in the turn's place.
+
+As a program, `vendor.py PORT`, it is the vendor of a test in another process.
 """
 
 import json
 import os
+import sys
 import threading
 from collections import Counter, defaultdict
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -27,8 +30,8 @@ def use_tool(what):
 class Vendor(ThreadingHTTPServer):
     daemon_threads = True
 
-    def __init__(self):
-        super().__init__(("127.0.0.1", 0), Handler)
+    def __init__(self, port=0):
+        super().__init__(("127.0.0.1", port), Handler)
         self.url = f"http://127.0.0.1:{self.server_port}/v1"
         self.lock = threading.Lock()
         self.reset()
@@ -82,6 +85,9 @@ class Handler(BaseHTTPRequestHandler):
 
     def do_POST(self):
         vendor, request = self.server, json.loads(self.rfile.read(int(self.headers["content-length"])))
+        if self.path.endswith("/release"):
+            vendor.release(request["what"])
+            return self.send(200, {})
         if self.path.endswith("/tool"):
             with vendor.lock:
                 vendor.tool_calls[request["what"]] += 1
@@ -148,3 +154,7 @@ def response(text, calls):
     place = {"item_id": "msg", "output_index": 0, "content_index": 0}
     events = [(word, {"type": "response.output_text.delta", "delta": delta, **place}) for word, delta in words(text)]
     return whole, [*events, ("", {"type": "response.completed", "response": whole})]
+
+
+if __name__ == "__main__":
+    Vendor(int(sys.argv[1])).serve_forever()
