@@ -48,6 +48,7 @@ BREAKS = (
     Break("send them once the turn has ended"),
     Break("Set a higher `limits.steps`"),
     Break("Split it into several steps"),
+    Break("Rename the signal"),
     Break("Delete unused ones, or start them inline"),
     Break(
         "Create the tenant's token first",
