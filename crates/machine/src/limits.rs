@@ -60,8 +60,8 @@ pub const SAVED_BYTES_MAX: usize = 1 << 20;
 pub const WAITS_MAX: usize = 1_000;
 /// Maximum size of the input of a part, and of the data of its failure, in bytes.
 pub const PART_DETAIL_BYTES_MAX: usize = 64 * 1024;
-/// Maximum size of the items of a part together, in bytes.
-pub const PART_ITEMS_BYTES_MAX: usize = VALUE_BYTES_MAX;
+/// Maximum size of the items of a part together, in bytes. As much as the turn of a workflow's agent.
+pub const PART_ITEMS_BYTES_MAX: usize = TURN_BYTES_MAX;
 
 /// Bytes per name: of a workflow, a step, a signal, a label's key, a tenant.
 pub const NAME_BYTES_MAX: usize = 128;

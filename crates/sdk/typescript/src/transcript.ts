@@ -10,9 +10,11 @@ import { isAnyOf } from "./raises.js";
 import type { PartOptions } from "./task.js";
 
 /** A node keeps no more of a part. */
-const ANSWER_BYTES_MAX = 250 << 10;
+const ANSWER_BYTES_MAX = 1000 << 10;
 /** For arguments and results. A stream shows no more. */
 const TOOL_BYTES_MAX = 16_000;
+/** A larger value is not converted just to show its beginning. */
+const JSON_BYTES_MAX = 64 << 10;
 
 /** Where the text of answers goes while they are written. */
 export interface Sink {
@@ -158,7 +160,7 @@ export class Transcript {
 }
 
 function asJson(value: unknown): string {
-  return stringifyWithin(value, 1 << 20) ?? '"[not shown]"';
+  return stringifyWithin(value, JSON_BYTES_MAX) ?? '"[not shown]"';
 }
 
 function shortened(text: string, bytes: number): string {

@@ -75,6 +75,8 @@ mod tests {
             assert!(items.iter().map(PartItem::content_len).sum::<usize>() <= limits::PART_ITEMS_BYTES_MAX);
             assert_eq!(items.last().unwrap().text, "It has shipped.");
         }
+        let longest = "x".repeat(1_000 << 10);
+        assert!(checked(vec![of("answer", longest.clone())]).unwrap()[0].text == longest);
         assert!(checked(vec![of("remark", String::new())]).is_err());
         assert!(checked(vec![api::PartItem { call: 0, ..of("answer", String::new()) }]).is_err());
     }

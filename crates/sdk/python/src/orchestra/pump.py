@@ -411,7 +411,9 @@ class Pump:
                 break
             calls.append(call)
             results += [*self._take_failures(call.scope), result]
-            size += len(result["name"]) + len(result["output_json"])
+            part = result.get("part", {})
+            size += len(result["name"]) + len(result["output_json"]) + len(part.get("input_json", ""))
+            size += sum(len(item["text"]) for item in part.get("items", ()))
         await self._save(results)
         self._recorded.extend(self.finished.popleft() for _ in calls)
         await self._deliver_recorded()

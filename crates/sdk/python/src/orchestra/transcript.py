@@ -14,7 +14,7 @@ from .options import Part
 from .values import small_json
 
 # A node keeps no more of a part.
-_ANSWER_BYTES_MAX = 250 << 10
+_ANSWER_BYTES_MAX = 1000 << 10
 # For arguments and results. A stream shows no more.
 _TOOL_BYTES_MAX = 16_000
 _NAME_BYTES_MAX = 128
@@ -37,6 +37,12 @@ def hiding(is_hidden: bool = True) -> Iterator[None]:
         yield
     finally:
         _is_hidden.reset(token)
+
+
+async def privately(work: Callable[[], Awaitable[Any]]) -> Any:
+    """For a part that was called inside `hiding`, and may be awaited outside."""
+    with hiding():
+        return await work()
 
 
 @dataclass(frozen=True)
