@@ -1,13 +1,14 @@
 """Turns in conversations."""
 
 import asyncio
+import contextlib
 import json
 import uuid
 from pathlib import Path
 
 import pytest
 
-from orchestra import Part, TaskFailed, Worker, wire
+from orchestra import Part, SessionFailed, TaskFailed, Worker, wire
 from orchestra.offline import Run
 from orchestra.testing import Node, run_handler
 
@@ -66,6 +67,51 @@ def test_a_question_saves_the_state_and_takes_what_other_turns_have_changed():
     assert json.loads(saved[-1].output_json)["set"] == {"count": 6, "cart": ["theirs", "mine"]}
 
 
+async def through_a_child(task):
+    with contextlib.suppress(TaskFailed):
+        await task.call("refund")
+    task.state["count"] += 1
+
+
+async def through_a_race(task):
+    await task.wait_any(task.signal("stop"), task.ask("May I?"))
+    task.state["count"] += 1
+
+
+async def through_an_update(task):
+    task.on_update("more", lambda _: task.state.update(count=task.state["count"] + 1))
+    await task.ask("May I?")
+
+
+@pytest.mark.parametrize(
+    ("rest", "name"), [(through_a_child, "refund"), (through_a_race, "stop"), (through_an_update, "update:more")]
+)
+def test_whatever_wakes_a_turn_that_others_could_pass_brings_their_changes(rest, name):
+    async def handler(task):
+        task.state["count"] += 1
+        await rest(task)
+
+    saved = [result("conversation:begin", {"name": "c", "state": {"count": 0}})]
+    outcome = play(handler, saved, '{"count": 0}')
+    assert [json.loads(one.output_json) for one in saved if one.part.kind == "state"] == [{"count": 1}]
+    [stored] = [wait.name for wait in outcome.waits.waits if wait.name.startswith(name)]
+    saved.append(result(stored, {"id": "7", "payload": None}))
+    play(handler, saved, '{"count": 5}')
+    last = json.loads(saved[-1].output_json)
+    assert last.get("set", last) == {"count": 6}
+
+
+def test_many_children_cost_one_copy_of_the_state():
+    async def handler(task):
+        task.state["text"] = "marker"
+        await asyncio.gather(*(task.call("child", number) for number in range(3)))
+
+    outcome = play(handler, saved := [result("conversation:begin", {"name": "c"})], "{}")
+    saved += [result(wait.name, 1) for wait in outcome.waits.waits]
+    assert play(handler, saved, '{"text": "marker"}').output_json
+    assert sum("marker" in one.output_json for one in saved) == 1
+
+
 def test_a_state_needs_a_conversation():
     with pytest.raises(TaskFailed, match="conversation=NAME"):
         run_handler(lambda task: task.state)
@@ -99,3 +145,37 @@ def test_turns_overlap_only_at_a_question():
         assert said[:5] == ["look", None, "T-7", "[]", "cancel"]
         assert "was sent before" in said[6] and said[7:] == ["refund", "never mind"]
         assert client.request("GET", f"/v1/conversations/{name}")["state"] == {"count": 14}
+
+
+def test_a_later_message_withdraws_the_question_of_a_child():
+    async def handler(task):
+        if task.input == "refund":
+            return await task.call(queue="desk", input="ask")
+        if task.input == "ask":
+            return (await task.ask("Refund?", 20)).reason
+        [approval] = task.conversation.waiting
+        return [approval.input, approval.value, await task.conversation.withdraw(approval, "never mind")]
+
+    with Node() as node, node.client(skips_time=False) as client:
+        worker = Worker(node.url)
+        worker.task("desk")(handler)
+        with node.serve(worker):
+            refund, cancel = [client.submit(queue="desk", input=text, conversation="c") for text in ("refund", "no")]
+            assert cancel.result(timeout=LIMIT) == ["refund", 20, True]
+            assert refund.result(timeout=LIMIT) == "never mind"
+
+
+def test_a_turn_fails_behind_a_router_that_drops_its_questions_to_the_conversation():
+    class Relayed(Worker):
+        def _inquire(self, loop, task, fields):
+            return super()._inquire(loop, task, {})
+
+    async def handler(task):
+        task.state["count"] = 1
+        await task.ask("May I?")
+
+    with Node() as node, node.client(skips_time=False) as client:
+        worker = Relayed(node.url)
+        worker.task("desk")(handler)
+        with node.serve(worker), pytest.raises(SessionFailed, match="through a router"):
+            client.run(queue="desk", conversation="c", timeout=LIMIT)

@@ -7,6 +7,7 @@
 import { isDeepStrictEqual } from "node:util";
 import { parse, type Value } from "./json.js";
 import { scopes } from "./order.js";
+import type { Strands } from "./strands.js";
 import type { PartOptions, Task } from "./task.js";
 import { ALWAYS, UNRECORDED } from "./trials.js";
 
@@ -71,7 +72,7 @@ export interface AgentRun {
 export interface Changes {
   set: State;
   remove: string[];
-  /** The state of the conversation, if a question has read it meanwhile. */
+  /** The state of the conversation, if a wait has read it meanwhile. */
   saved?: State;
 }
 
@@ -85,6 +86,7 @@ export class Turn implements Conversation {
   /** Asks the model of such an agent. */
   summarize?: (prompt: string) => Promise<string>;
   readonly #task: Task;
+  readonly #strands: Strands;
   readonly #link: Link;
   readonly #opening: Value;
   readonly #state: State;
@@ -92,10 +94,12 @@ export class Turn implements Conversation {
   readonly #watched = new WeakSet<object>();
   readonly #root = scopes.getStore();
   #saved: State;
+  #saving?: Changes;
+  #reading = 0;
   #history?: ChatMessage[];
 
-  constructor(task: Task, opening: Value, link: Link = async () => "") {
-    [this.#task, this.#opening, this.#link] = [task, opening, link];
+  constructor(task: Task, strands: Strands, opening: Value, link: Link = async () => "") {
+    [this.#task, this.#strands, this.#opening, this.#link] = [task, strands, opening, link];
     this.name = opening.name;
     this.waiting = opening.waiting ?? [];
     this.summary = opening.summary ?? "";
@@ -165,21 +169,45 @@ export class Turn implements Conversation {
     for (const key of remove) delete this.#state[key];
   }
 
-  /** Before a question, during which other turns may run, and before the task starts over. */
+  /** Other turns may run while a question is open, and a child may ask one. They see this turn's changes. */
+  async beforeWait(name: string): Promise<void> {
+    if (this.#isPassable) await this.saveState(name);
+  }
+
+  /** Whichever wait ends meanwhile brings their changes. `letsPass` says that it was itself such a wait. */
+  async afterWait(name: string, letsPass = false): Promise<void> {
+    if (!letsPass && !this.#isPassable) return;
+    this.#reading++;
+    await this.#exchangeState(`conversation:read:${name}`).finally(() => this.#reading--);
+  }
+
+  /** A wait counts until it returns, so that no later result of a race overtakes it. */
+  get #isPassable(): boolean {
+    return this.#strands.letOthersPass || this.#reading > 0;
+  }
+
   async saveState(name: string): Promise<void> {
-    if (this.#changes(this.#saved)) await this.exchangeState(name);
+    const changes = this.#changes(this.#saved);
+    // Many branches may begin to wait at once, and the task is not given back while one of them saves.
+    if (!changes || isDeepStrictEqual(changes, this.#saving)) return;
+    this.#saving = changes;
+    await this.#exchangeState(`conversation:save:${name}`).finally(() => (this.#saving = undefined));
   }
 
   /** Saves this turn's changes, and takes those of other turns. */
-  async exchangeState(name: string): Promise<void> {
-    const [before, changes] = [copy(this.#state), this.#changes(this.#saved)];
+  async #exchangeState(name: string): Promise<void> {
+    const [before, known, changes] = [copy(this.#state), this.#saved, this.#changes(this.#saved)];
     const work = async () => {
-      // A copy of a session belongs to no conversation, and keeps the state that it has.
       const answer = await this.#link({});
-      const entries = Object.entries({ ...(answer ? parse(answer) : before), ...changes?.set });
+      // A copy of a session belongs to no conversation, and keeps the state that it has.
+      const stored = answer ? parse(answer) : known;
+      // So that a wait costs no copy of the state.
+      if (!changes && isDeepStrictEqual(stored, known)) return null;
+      const entries = Object.entries({ ...stored, ...changes?.set });
       return Object.fromEntries(entries.filter(([key]) => !changes?.remove.includes(key)));
     };
-    const present: State = await this.#task.run(name, work, changes ? ofKind("state") : ALWAYS);
+    const present: State | null = await this.#task.run(name, work, changes ? ofKind("state") : ALWAYS);
+    if (!present) return;
     this.#saved = copy(present);
     // What another branch of the handler has changed meanwhile stays, and is saved later.
     const isUntouched = (key: string) => isDeepStrictEqual(before[key], this.#state[key]);

@@ -33,12 +33,6 @@ export function callHandler(handler: Handler, run: Run, supplied: Supplied): Pro
   const { memory_bytes, millicpus } = assigned.resources ?? {};
   const updates = new Updates(parts);
   let turn: Turn | undefined;
-  /** Other turns may run during a question. They see this turn's changes, and afterwards it sees theirs. */
-  const aroundQuestion = (name = "ask") => {
-    if (!turn) return undefined;
-    heard(turn.saveState(`${name}:state`));
-    return async () => turn?.exchangeState(`${name}:state:after`);
-  };
   const task: Task = {
     get conversation() {
       return turn;
@@ -113,7 +107,7 @@ export function callHandler(handler: Handler, run: Run, supplied: Supplied): Pro
             question: { prompt: text, value_json, ...role(options.by, assigned.feature_level) },
           }));
           return [options.name ?? "ask", awaited, { question: { prompt: text, value: value ?? null } }];
-        }, aroundQuestion(options.name)),
+        }),
       ),
     waitAny: (waits) => heard(parts.waitAny(waits)),
     group: (name) => {
@@ -131,7 +125,7 @@ export function callHandler(handler: Handler, run: Run, supplied: Supplied): Pro
     renew: (input) => {
       const text = encode(input, "the new input");
       const renew = () => {
-        if (turn && !turn.isInPart) heard(turn.saveState("renew:state"));
+        if (turn && !turn.isInPart) heard(turn.saveState("renew"));
         return parts.renew(text);
       };
       const isHeldUp = updates.isBusy && !parts.isInPart;
@@ -147,7 +141,8 @@ export function callHandler(handler: Handler, run: Run, supplied: Supplied): Pro
     return output;
   };
   const takeTurn = async () => {
-    turn = new Turn(task, await task.run(OPENING, () => ({})), supplied.callConversation);
+    turn = new Turn(task, parts.strands, await task.run(OPENING, () => ({})), supplied.callConversation);
+    parts.turn = turn;
     const output = await handle();
     await turn.end(output);
     return output;

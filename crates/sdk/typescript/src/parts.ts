@@ -109,6 +109,8 @@ export class Parts {
   readonly #journal = new Journal();
   readonly #publisher = new Publisher(this.#journal);
   readonly strands = new Strands();
+  /** Set in a conversation, whose state other turns may change during a wait. */
+  turn?: { beforeWait(name: string): Promise<void>; afterWait(name: string, letsPass?: boolean): Promise<void> };
   readonly order = new Order();
   readonly #root: Scope = { order: this.order, prefix: "", latest: new Map() };
   /** The parts by their scopes. */
@@ -284,7 +286,18 @@ export class Parts {
       const isBeside = traits?.isPassive || traits?.isLocal || strands.getStore();
       const waitsAlone = (kind === "sleep" || kind === "signal") && !isBeside;
       const isShared = !waitsAlone || this.#host.concurrentWaits || this.#scope() !== this.#root;
-      made = this.#call(name, kind, awaited && { awaited, isShared, traits });
+      const letsPass = kind === "ask" || kind === "call";
+      made = this.#call(name, kind, awaited && { awaited, isShared, traits: { ...traits, letsPass } });
+      const { turn } = this;
+      if (turn && made.promise && !traits?.isPassive) {
+        turn.beforeWait(name).catch((error) => this.fail(error));
+        const after = () => turn.afterWait(name, letsPass);
+        made.promise = made.promise.then(
+          // A condition that has come true must still hold when its wait returns.
+          (result) => (traits?.condition && result ? result : after().then(() => result)),
+          (error) => after().then(thrower(error)),
+        );
+      }
     } catch (error) {
       made = { promise: Promise.reject(error) };
     }
@@ -318,8 +331,8 @@ export class Parts {
     this.#alarm.ring();
   }
 
-  ask(describe: () => [string, Awaiting, Traits?], after?: () => Promise<unknown>): Promise<unknown> {
-    return ask(describe, (described) => this.wait("ask", described), this.#promised, after);
+  ask(describe: () => [string, Awaiting, Traits?]): Promise<unknown> {
+    return ask(describe, (described) => this.wait("ask", described), this.#promised);
   }
 
   /** For each held part that would begin in the midst of the saved results: the names of those that follow. */

@@ -13,19 +13,18 @@ type Describe = () => [name: string, awaited: Awaiting, traits?: Traits];
 
 /**
  * Waits for a decision, and again under the next number while the saved one is about another question. `promised` has
- * the calls behind the promises of waits, for a race to withdraw them. `after` runs before the result is returned.
+ * the calls behind the promises of waits, for a race to withdraw them.
  */
 export function ask<Call>(
   describe: Describe,
   wait: (describe: Describe) => Promise<unknown>,
   promised: WeakMap<Promise<unknown>, Call | undefined>,
-  after?: () => Promise<unknown>,
 ): Promise<unknown> {
   let described: ReturnType<Describe>;
   const decide = async (asking: Promise<unknown>): Promise<unknown> => {
     const saved = await asking;
     const decision = saved && (await decisionOn((await described[1]).question ?? {}, saved));
-    if (!saved || decision) return after ? after().then(() => decision) : decision;
+    if (!saved || decision) return decision;
     // It has lost a race meanwhile.
     if (!promised.has(promise)) return never();
     const again = wait(() => described);

@@ -27,6 +27,8 @@ export interface Traits {
   /** Ends it early, with `true`. It is looked at whenever the handler has moved. */
   readonly condition?: () => unknown;
   readonly question?: OpenQuestion;
+  /** Whether other turns of the conversation may run while it is open. */
+  readonly letsPass?: boolean;
   /** Makes its result from the saved one. */
   readonly convert?: (saved: Value) => unknown;
 }
@@ -65,6 +67,10 @@ export class Strands {
 
   get questions(): Open[] {
     return [...this.#open.values()].filter(({ question }) => question);
+  }
+
+  get letOthersPass(): boolean {
+    return this.#open.values().some(({ letsPass }) => letsPass);
   }
 
   /** The first wait whose condition holds. */

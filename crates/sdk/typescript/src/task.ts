@@ -112,8 +112,8 @@ export interface Task<Input = Value> {
   readonly history: ChatMessage[];
   /**
    * JSON that is kept with the conversation, at most 256 KiB. Change it in the handler, or in the tools of an adapter.
-   * Changes are saved when the task completes, and before it asks a person. Other turns may run during that question,
-   * and their changes are here afterwards.
+   * Changes are saved when the task completes, and before it asks a person or calls a child. Other turns may run during
+   * that wait, and their changes are here afterwards.
    */
   readonly state: State;
   /** The questions that the handler is waiting for, oldest first: those of `ask`, and of the adapter. */

@@ -119,6 +119,8 @@ export class Updates {
   }
 
   async #serve(update: Update): Promise<void> {
+    const { turn } = this.#parts;
+    if (turn) await turn.afterWait(`update:${update.id}`);
     let answer: () => Promise<void>;
     try {
       const reply = await this.#functions.get(update.name)?.(update.payload);
@@ -128,6 +130,7 @@ export class Updates {
       answer = () => update.refuse(error.message);
     }
     await answer();
+    if (turn) await turn.beforeWait(`update:${update.id}`);
     this.#parts.strands.alive.delete(update);
   }
 }

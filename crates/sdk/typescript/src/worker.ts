@@ -460,7 +460,11 @@ export class Worker {
     return callHandler(this.#handlers.get(run.assigned.queue) as Handler, run, {
       input: isLong(text) ? await parseInSlices(text) : parse(text),
       canceled: run.controller.signal,
-      callConversation: async (conversation) => (await this.#inquire(run, { conversation })).conversation_json ?? "",
+      callConversation: async (conversation) => {
+        const { refused, conversation_json = "" } = await this.#inquire(run, { conversation });
+        if (refused) throw new TaskFailed(refused.message, refused);
+        return conversation_json;
+      },
       // The timer of a report must not count as one of the handler.
       progress: (text) => scopes.exit(() => this.#progress(run.assigned.id, text)),
       output: (text) => this.#output(run.assigned.id, String(text)),

@@ -57,6 +57,49 @@ test("a question saves the state, and takes what other turns have changed", asyn
   assert.deepEqual(ending.set, { count: 6, cart: ["theirs", "mine"] });
 });
 
+const wakers = {
+  refund: async (task) => {
+    await task.call("refund");
+    task.state.count++;
+  },
+  stop: async (task) => {
+    await task.waitAny({ stop: task.signal("stop"), asked: task.ask("May I?") });
+    task.state.count++;
+  },
+  "update:more": async (task) => {
+    task.onUpdate("more", () => task.state.count++);
+    await task.ask("May I?");
+  },
+};
+
+for (const [name, rest] of Object.entries(wakers)) {
+  test(`whatever wakes a turn that others could pass brings their changes: ${name}`, async () => {
+    const saved = opened({ state: { count: 0 } });
+    const handler = (task) => {
+      task.state.count++;
+      return rest(task);
+    };
+    const states = () => saved.filter(({ part }) => part?.kind === "state").map((one) => JSON.parse(one.output_json));
+    await play(handler, saved, async () => '{"count": 0}');
+    assert.deepEqual(states(), [{ count: 1 }]);
+    saved.push(result(name, { id: "7", payload: null }));
+    const { ending } = await play(handler, saved, async () => '{"count": 5}');
+    assert.deepEqual(ending?.set ?? states().at(-1), { count: 6 });
+  });
+}
+
+test("many children cost one copy of the state", async () => {
+  const saved = opened({});
+  const handler = (task) => {
+    task.state.text = "marker";
+    return Promise.all([1, 2, 3].map((number) => task.call("child", number)));
+  };
+  const { outcome } = await play(handler, saved, async () => "{}");
+  saved.push(...outcome.waits.waits.map(({ name }) => result(name, 1)));
+  assert.equal((await play(handler, saved, async () => '{"text": "marker"}')).outcome.output_json, "[1,1,1]");
+  assert.equal(saved.filter(({ output_json }) => output_json.includes("marker")).length, 1);
+});
+
 const lookup = tool({
   inputSchema: z.object({}),
   execute: async () => {

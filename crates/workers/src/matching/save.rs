@@ -64,6 +64,13 @@ impl Matching {
             let answer = Box::pin(crate::trials::answer(group, id, &call)).await?;
             return Some(api::Saved { task: task.clone(), ..answer });
         }
+        // A router of release 0.4 drops the `ConversationCall`. With no answer, a turn would overwrite the state.
+        if results.is_empty()
+            && group.latest().session(id.session).is_some_and(|row| row.conversation().is_some())
+        {
+            let message = "the save is empty: if the worker connects through a router, upgrade that";
+            return refused("not_supported", message.to_owned());
+        }
         let has_items =
             |result: &api::SavedResult| result.part.as_ref().is_some_and(|part| !part.items.is_empty());
         if results.iter().any(has_items) && !group.latest().shard().has(Feature::PartItems) {

@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, NoReturn
 
+from .failure import TaskFailed
 from .options import Part, ReservedPart
 from .trials import HarmlessPart
 from .waits import Wait
@@ -67,6 +68,9 @@ class Conversation:
         self._has_ended = False
         self._state: dict[str, Any] = opening.get("state", {})
         self._saved = _texts(self._state)
+        self._saving: dict[str, str] | None = None
+        # The number of waits during which other turns may run.
+        self._passable = 0
         # Each describes a run of an agent once the handler has ended.
         self._runs: list[Callable[[], AgentRun | None]] = []
         # Asks the model of such an agent.
@@ -118,26 +122,48 @@ class Conversation:
             return frozen
         return self._state
 
-    async def _ask(self, wait: Wait) -> Any:
-        """Other turns may run during a question. They see this turn's changes, and afterwards it sees theirs."""
-        if not self._task.in_part:
-            await self._save_state(f"{wait.name}:state", wait.by_name)
+    async def _suspend(self, wait: Wait) -> Any:
+        """Other turns may run while a question is open, and a child may ask one. They see this turn's changes, and
+        whichever wait ends meanwhile brings theirs."""
+        lets_pass = wait.event in ("question", "child")
+        # It counts until it returns, so that no later result of a race overtakes it.
+        self._passable += lets_pass
         try:
-            decision = await self._task._parts.suspend(wait)
-        except TimeoutError:
-            await self._exchange_state(f"{wait.name}:state:after", wait.by_name)
-            raise
-        await self._exchange_state(f"{wait.name}:state:after", wait.by_name)
-        return decision
+            await self._before_wait(wait.name, wait.by_name)
+            try:
+                result = await self._task._parts.suspend(wait)
+            except (TimeoutError, TaskFailed):
+                await self._after_wait(wait.name, wait.by_name)
+                raise
+            # A condition that has come true must still hold when its wait returns.
+            if wait.condition is None or not result:
+                await self._after_wait(wait.name, wait.by_name)
+            return result
+        finally:
+            self._passable -= lets_pass
+
+    async def _before_wait(self, name: str, by_name: bool) -> None:
+        if self._passable:
+            await self._save_state(name, by_name)
+
+    async def _after_wait(self, name: str, by_name: bool) -> None:
+        if self._passable:
+            await self._exchange_state(f"conversation:read:{name}", by_name)
 
     async def _save_state(self, name: str, by_name: bool) -> None:
-        if any(self._changes()):
-            await self._exchange_state(name, by_name)
+        # Many branches may begin to wait at once, and the task is not given back while one of them saves.
+        if (now := _texts(self._state)) not in (self._saved, self._saving):
+            self._saving = now
+            try:
+                await self._exchange_state(f"conversation:save:{name}", by_name)
+            finally:
+                self._saving = None
 
     async def _exchange_state(self, name: str, by_name: bool) -> None:
         before, (written, removed) = _texts(self._state), copy.deepcopy(self._changes())
         part = ReservedPart(name, kind="state" if written or removed else "", by_name=by_name)
-        present = await self._task.run(part, _Merge(self, written, removed).run)
+        if (present := await self._task.run(part, _Merge(self, written, removed).run)) is None:
+            return
         now, self._saved = _texts(self._state), _texts(present)
         # What another branch of the handler has changed meanwhile stays, and is saved later.
         untouched = {key: before.get(key) == now.get(key) for key in (*now, *present)}
@@ -180,9 +206,13 @@ class _Merge:
     removed: list[str]
 
     async def run(self) -> Any:
-        # A copy of a session belongs to no conversation, and keeps the state that it has.
+        """The state after the changes. `None` if nobody has made any, so that a wait costs no copy of it."""
+        known = self.conversation._saved
         answer = await self.conversation._call({})
-        present = json.loads(answer) if answer else self.conversation._state
+        # A copy of a session belongs to no conversation, and keeps the state that it has.
+        present = json.loads(answer) if answer else {key: json.loads(text) for key, text in known.items()}
+        if not self.written and not self.removed and _texts(present) == known:
+            return None
         return {key: value for key, value in {**present, **self.written}.items() if key not in self.removed}
 
 

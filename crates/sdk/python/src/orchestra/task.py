@@ -93,8 +93,8 @@ class Task:
     @property
     def state(self) -> dict[str, Any]:
         """JSON that is kept with the conversation, at most 256 KiB. Change it in the handler, or in the tools of an
-        adapter. Changes are saved when the task completes, and before it asks a person. Other turns may run during
-        that question, and their changes are here afterwards."""
+        adapter. Changes are saved when the task completes, and before it asks a person or calls a child. Other turns
+        may run during that wait, and their changes are here afterwards."""
         if self.conversation is None:
             text = "`task.state` is kept with a conversation: start the task with `conversation=NAME`"
             raise TaskFailed(text, code="no_conversation", permanent=True)
@@ -107,7 +107,7 @@ class Task:
 
     @functools.cached_property
     def _updates(self) -> Updates:
-        return Updates(self._parts)
+        return Updates(self._parts, self.conversation)
 
     @property
     def in_part(self) -> bool:
@@ -216,7 +216,7 @@ class Task:
     def sleep(self, seconds: Duration) -> Coroutine[Any, Any, None]:
         """Waits without occupying this worker: the handler may end here, and the task is handed out again when the
         time is over, to any worker. Zero or less is over at once."""
-        return self._parts.suspend(Wait("sleep", seconds))
+        return self._suspend(Wait("sleep", seconds))
 
     @_like_async
     def signal(
@@ -224,7 +224,7 @@ class Task:
     ) -> Coroutine[Any, Any, Returned]:
         """Waits for a signal to the session, and returns its payload. Like :meth:`sleep`, this does not occupy the
         worker. Raises `TimeoutError` if there is none within `timeout`."""
-        return self._parts.suspend(Wait(name, timeout, "signal", name, returns=returns))
+        return self._suspend(Wait(name, timeout, "signal", name, returns=returns))
 
     def on_update(self, name: str, function: Callable[[Any], object], *, takes: type | None = None) -> None:
         """From now on, answers each update of this name with what `function` returns for its payload, or for the type
@@ -244,7 +244,7 @@ class Task:
 
     async def wait_until(self, condition: Callable[[], object], timeout: Duration | None = None) -> None:
         """Waits like :meth:`sleep` until updates have made a condition true. Raises `TimeoutError` after `timeout`."""
-        if not condition() and not await self._parts.suspend(Wait("until", timeout, condition=condition)):
+        if not condition() and not await self._suspend(Wait("until", timeout, condition=condition)):
             raise TimeoutError("the condition has not come true in time")
 
     async def withdraw(self, question: OpenQuestion | None = None, reason: str = "") -> bool:
@@ -272,7 +272,7 @@ class Task:
         if bool(workflow) == bool(queue):
             raise TypeError("expected either a workflow or a queue")
         fields = {"workflow": workflow, "queue": queue}
-        return self._parts.suspend(Wait(name or workflow or queue, timeout, "child", fields, input, returns))
+        return self._suspend(Wait(name or workflow or queue, timeout, "child", fields, input, returns))
 
     @_like_async
     def ask(
@@ -298,7 +298,10 @@ class Task:
         if "role" in wait.fields and self._feature_level == 4:
             text = "a question to a role needs a higher feature level: run `orchestra cluster finalize`"
             self._parts.refuse(TaskFailed(text, code="not_supported", permanent=True))
-        return self.conversation._ask(wait) if self.conversation else self._parts.suspend(wait)
+        return self._suspend(wait)
+
+    def _suspend(self, wait: Wait) -> Coroutine[Any, Any, Any]:
+        return self.conversation._suspend(wait) if self.conversation and not self.in_part else self._parts.suspend(wait)
 
     async def wait_any(self, *waits: Awaitable[_T]) -> tuple[int, _T]:
         """Waits for the first of several calls of :meth:`sleep`, :meth:`signal`, :meth:`call` and :meth:`ask`, and
@@ -313,7 +316,7 @@ class Task:
         if not self.in_part:
             await self._finish_updates("started over")
         if self.conversation and not self.in_part:
-            await self.conversation._save_state("renew:state", by_name=True)
+            await self.conversation._save_state("renew", by_name=True)
         await self._parts.renew(await encode(input, "the new input"))
 
     async def _finish_updates(self, how: str) -> None:

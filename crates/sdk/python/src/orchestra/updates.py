@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
 from . import strands
+from .conversation import Conversation
 from .durations import Duration
 from .failure import TaskFailed, build, cut, is_permanent
 from .options import ReservedPart
@@ -61,8 +62,8 @@ class OpenQuestion:
 class Updates:
     """Those of one run of a handler."""
 
-    def __init__(self, parts: Parts) -> None:
-        self._parts, self._strands = parts, parts.strands
+    def __init__(self, parts: Parts, conversation: Conversation | None) -> None:
+        self._parts, self._strands, self._conversation = parts, parts.strands, conversation
         self._functions: dict[str, tuple[Callable[[Any], Any], Any]] = {}
         self._unanswered: dict[str, Update] = {}
         self._ending: set[object] = set()
@@ -75,7 +76,10 @@ class Updates:
             return update
 
         options: dict[str, Any] = {"convert": take, "by_name": is_passive, "is_passive": is_passive}
-        return self._parts.suspend(Wait(f"update:{name}", timeout, "signal", SIGNAL_PREFIX + name, **options))
+        wait = Wait(f"update:{name}", timeout, "signal", SIGNAL_PREFIX + name, **options)
+        if self._conversation and not is_passive and not self._parts.is_in_part:
+            return self._conversation._suspend(wait)
+        return self._parts.suspend(wait)
 
     async def answer(self, update: Update, kind: str, value: object) -> None:
         if update.id not in self._unanswered:
@@ -117,7 +121,11 @@ class Updates:
     async def _serve(self, update: Update) -> None:
         strands.current.set(update)
         try:
+            if self._conversation:
+                await self._conversation._after_wait(f"update:{update.id}", by_name=True)
             await self._call(update, *self._functions[update.name])
+            if self._conversation:
+                await self._conversation._before_wait(f"update:{update.id}", by_name=True)
         except Exception as error:
             self._parts.fail(error)
         except asyncio.CancelledError:

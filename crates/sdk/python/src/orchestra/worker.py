@@ -388,7 +388,10 @@ class Worker:
         return saved
 
     async def _call_conversation(self, loop: asyncio.AbstractEventLoop, task: str, call: dict[str, str]) -> str:
-        return (await self._inquire(loop, task, {"conversation": call})).conversation_json
+        saved = await self._inquire(loop, task, {"conversation": call})
+        if saved.HasField("refused"):
+            raise TaskFailed(saved.refused.message, code=saved.refused.code, permanent=saved.refused.permanent)
+        return saved.conversation_json
 
     async def _save(self, save: wire.Save) -> dict[str, Any] | None:
         """Saves results of a task, and returns why that is impossible, if so."""
