@@ -4,7 +4,7 @@
 //!
 //! 1. The leader saves its first result, with the state and the summary. It refers to the exchanges, which are added
 //!    whenever it is read. So every run of the handler has the same history, and that is stored only once.
-//! 2. Around a question or a child, at which the session may give up the conversation, the worker reads and saves the state.
+//! 2. Around a question or a child, when other turns may pass, the worker reads and saves the state.
 //! 3. Its last part says what it has said and changed. The commit that completes the task adds that.
 
 mod history;
