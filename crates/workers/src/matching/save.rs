@@ -2,8 +2,8 @@
 
 use consensus::{Group, Groups};
 use machine::{
-    Command, Failure, FailureClass, Feature, Outcome, Part, Read as _, Refusal, Resolution, ResolveStep,
-    SavedResult, StepDetail, limits,
+    Command, Failure, FailureClass, Feature, Outcome, Part, Read as _, Refusal, Report, Resolution,
+    ResolveStep, SavedResult, StepDetail, limits,
 };
 use offload::offload;
 use proto::{
@@ -85,10 +85,11 @@ impl Matching {
             return refused("not_supported", message.to_owned());
         }
         self.end_answers(id, &results);
-        self.resolve_responses(group, tenant, &mut results).await;
+        let counted = self.resolve_responses(group, tenant, &mut results).await;
         let (count, unpriced) = (after as usize + results.len(), self.unpriced(&results));
         let billed = BilledPart::list(after, &results);
-        let results: Vec<SavedResult> = match results.into_iter().map(|of| self.result(of)).collect() {
+        let checked = results.into_iter().zip(counted).map(|(of, keys)| self.result(of, keys));
+        let results: Vec<SavedResult> = match checked.collect() {
             Ok(results) => results,
             Err(problem) => {
                 Box::pin(self.count_refused(group, id, billed)).await?;
@@ -132,7 +133,7 @@ impl Matching {
     }
 
     /// Checks a result. Its JSON is serialized again without insignificant whitespace, as all stored values are.
-    fn result(&self, of: api::SavedResult) -> Result<SavedResult, String> {
+    fn result(&self, of: api::SavedResult, counted_keys: Vec<String>) -> Result<SavedResult, String> {
         let api::SavedResult { name, result, failure_json, part } = of;
         let json = |what: &str, json: String| {
             let value = offload(json.len(), || workflow::payload::normalize(json.into()));
@@ -169,7 +170,7 @@ impl Matching {
         let has_input = (1..=limits::PART_DETAIL_BYTES_MAX).contains(&input_json.len());
         let input = has_input.then(|| json("the input", input_json)).transpose()?;
         let failure_data = (!failure_json.is_empty()).then(|| json("the data", failure_json)).transpose()?;
-        let report = usage.map(|usage| self.report(&usage, duration_ms));
+        let report = usage.map(|usage| Report { counted_keys, ..self.report(&usage, duration_ms) });
         let part = Part {
             kind,
             // Written anew, its numbers may be longer.

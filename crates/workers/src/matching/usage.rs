@@ -36,9 +36,15 @@ impl Matching {
     }
 
     /// Gives the calls that the cluster's own endpoint has answered what its sessions have recorded. Only those keep
-    /// their `response_id`.
-    pub(super) async fn resolve_responses(&self, group: &Group, tenant: &str, results: &mut [SavedResult]) {
-        for result in results {
+    /// their `response_id`. Returns for each result the budget keys that have counted its call.
+    pub(super) async fn resolve_responses(
+        &self,
+        group: &Group,
+        tenant: &str,
+        results: &mut [SavedResult],
+    ) -> Vec<Vec<String>> {
+        let mut counted = vec![Vec::new(); results.len()];
+        for (result, counted_keys) in results.iter_mut().zip(&mut counted) {
             let Some(usage) = result.part.as_mut().and_then(|part| part.usage.as_mut()) else { continue };
             let response_id = std::mem::take(&mut usage.response_id);
             let Ok(session) = response_id.parse::<SessionId>() else { continue };
@@ -52,8 +58,9 @@ impl Matching {
             if !recorded.model.is_empty() {
                 (usage.provider, usage.model) = (recorded.provider, recorded.model);
             }
-            usage.response_id = response_id;
+            (usage.response_id, *counted_keys) = (response_id, recorded.budget_keys);
         }
+        counted
     }
 
     fn lacks_price(&self, usage: &ModelUsage) -> bool {
