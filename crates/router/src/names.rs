@@ -75,7 +75,7 @@ pub(crate) async fn send(
 /// The region that has made the caller's token for a conversation. Without a witness, no other one knows its key.
 fn region_of_token<'a>(router: &'a Shared, caller: &Caller) -> Option<&'a Arc<Region>> {
     let number = session_tokens::region_in_header(caller.authorization.as_ref()?.to_str().ok()?)?;
-    router.topology.region(number).ok()
+    router.topology.region(number).ok().filter(|_| router.scope(caller).contains(number))
 }
 
 /// The first region that has the name, or else the home.
