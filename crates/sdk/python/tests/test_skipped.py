@@ -5,7 +5,7 @@ import unittest
 
 from test_parts import Store, simulate
 
-from orchestra import Part
+from orchestra import Part, Retry
 from orchestra.skipped import NodePart
 
 
@@ -109,6 +109,40 @@ class ChangedCode(unittest.TestCase):
 
         chat.run(side_by_side(False))
         self.assertEqual(chat.run(side_by_side(True)), ([], ["model-b"]))
+
+    def test_an_interrupted_call_waits_for_a_branch_that_is_slow_outside_of_parts(self):
+        for pause in (lambda: asyncio.sleep(20), lambda: asyncio.create_task(asyncio.sleep(20))):
+            for is_main in (False, True):
+                chat = Chat()
+
+                async def late(task, chat=chat, pause=pause):
+                    await pause()
+                    await chat.part(task, "model-a")
+
+                async def handler(task, chat=chat, late=late, is_main=is_main):
+                    other = asyncio.ensure_future(chat.part(task, "model-b"))
+                    await (late(task) if is_main else asyncio.create_task(late(task)))
+                    await other
+
+                chat.run(handler)
+                chat.saved = [result for result in chat.saved if result.name != "model-b"]
+                self.assertEqual(chat.run(handler), ([], ["model-b"]))
+
+    def test_a_part_may_need_fewer_attempts_than_in_the_run_that_was_interrupted(self):
+        chat, errors = Chat(), [KeyError()]
+
+        async def work(task):
+            await chat.part(task, "model")
+            if errors:
+                raise errors.pop()
+            await chat.part(task, "tool")
+
+        async def handler(task):
+            await task.run(Part("group", retry=Retry(max_attempts=2)), work, task)
+
+        self.assertEqual(chat.run(handler), ([], ["model", "model", "tool"]))
+        del chat.saved[-2:]
+        self.assertEqual(chat.run(handler), ([], ["tool"]))
 
     def test_a_part_that_has_ended_unsaved_runs_again(self):
         chat = Chat()

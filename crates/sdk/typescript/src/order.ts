@@ -8,9 +8,13 @@
  */
 
 import { AsyncLocalStorage, createHook, executionAsyncResource } from "node:async_hooks";
+import { subscribe } from "node:diagnostics_channel";
 
 /** Knowledge of older calls is dropped, which can refuse a handler but never mislead one. */
 const CALLS_MAX = 64;
+
+/** The types of the resources that cannot delay a branch for long. */
+const PROMPT_TYPES = new Set(["PROMISE", "TickObject", "Microtask", "Immediate"]);
 
 /** The place of a call in the order. */
 export interface Position {
@@ -57,6 +61,7 @@ const hook = createHook({
     const scope = scopes.getStore();
     if (!scope || !traced.has(scope.order)) return;
     resource[PAST] = scope.order.past;
+    if (!PROMPT_TYPES.has(type)) scope.order.hasTimerOrIo = true;
     if (type === "Timeout" && !scope.prefix) scope.order.timers?.add(resource as Timer);
   },
   before() {
@@ -70,6 +75,12 @@ const hook = createHook({
   },
 });
 
+// The hook does not see a `fetch` over a connection that is open already.
+subscribe("undici:request:create", () => {
+  const scope = scopes.getStore();
+  if (scope) scope.order.hasTimerOrIo = true;
+});
+
 /** The order of the calls in one run of a handler. */
 export class Order {
   readonly #start: Past = { order: this, turn: 0, calls: [] };
@@ -80,11 +91,13 @@ export class Order {
   #isInTurn = false;
   /** The timers that were set outside of parts, if they are watched. */
   timers?: Set<Timer>;
+  /** Whether the run is known to have started anything that may delay a branch. */
+  hasTimerOrIo = false;
 
   /** Watches for timers until the next `close`. */
   watchTimers(): void {
     this.timers ??= new Set();
-    this.#trace();
+    this.trace();
   }
 
   get hasTimer(): boolean {
@@ -108,7 +121,7 @@ export class Order {
 
   /** Notes a call that is made now. */
   call(): Position {
-    if (!traced.has(this)) this.#trace();
+    if (!traced.has(this)) this.trace();
     if (this.#isInTurn) return { turn: this.#turn };
     const position = { turn: Number.POSITIVE_INFINITY };
     this.#know(this.past.turn, [...this.past.calls, position]);
@@ -137,7 +150,8 @@ export class Order {
     if (traced.delete(this) && traced.size === 0) hook.disable();
   }
 
-  #trace(): void {
+  /** Follows its promises and callbacks until the next `close`. */
+  trace(): void {
     if (traced.size === 0) {
       depth = 0;
       hook.enable();

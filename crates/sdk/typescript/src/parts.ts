@@ -33,8 +33,8 @@ import { type Awaiting, type Wait, Waits } from "./waits.js";
 const SETTLE_MS = 10;
 /** How long a saved result that no call has asked for holds back what follows it. */
 const PATIENCE_MS = 5_000;
-/** How long it holds back the call of a model or a tool, while a part runs after which its branch may ask for it. */
-const PATIENCE_WITH_PARTS_MS = 60_000;
+/** How long it holds back the call of a model or a tool, while a branch may be on its way to ask for it. */
+const LONG_PATIENCE_MS = 60_000;
 /** After so many refused calls, a handler that catches every error and tries again gets no more answers. */
 const REFUSALS_MAX = 100;
 
@@ -119,7 +119,7 @@ export class Parts {
   readonly #spoiled = new WeakSet<Scope>();
   /** The scopes of parts that have failed. */
   readonly #failed = new WeakSet<Scope>();
-  /** Scopes with a part that may have ended unsaved before. The results that are passed over there follow from it. */
+  /** Scopes in which results that are passed over may follow from a part that has ended unsaved, or from a retry. */
   readonly #rerun = new WeakSet<Scope>();
   #deliveredAt = performance.now();
   /** The saved results that are too long to be parsed within a turn. */
@@ -227,6 +227,7 @@ export class Parts {
     const wake = () => this.#alarm.ring();
     this.#host.canceled.addEventListener("abort", wake);
     if (this.#host.mayPark) this.order.watchTimers();
+    else if (this.#count > 0) this.order.trace();
     try {
       for (const result of this.#long) this.#parsed.set(result, await parseInSlices(result.output_json as string));
       if (start) await this.#turn(start);
@@ -514,6 +515,8 @@ export class Parts {
     const scope: Scope = { order: this.order, prefix: innerPrefix(name), latest: new Map() };
     const report = new Report(options);
     this.#owners.set(scope, { call, options, report });
+    // An earlier run may have needed more attempts, each with parts of its own.
+    if (options.retry) this.#rerun.add(scope);
     let finished: Finished;
     try {
       const output = await scopes.run(scope, work);
@@ -619,8 +622,9 @@ export class Parts {
     const result = repeated(places, () => this.#journal.hasNamesake(call.stored));
     if (!result) return false;
     const hasOthers = this.#finished.length > 0 || [...this.#running].some((other) => !calls.includes(other));
-    const longest = Math.min(PATIENCE_WITH_PARTS_MS, (this.#host.timeout ?? Number.POSITIVE_INFINITY) / 2);
-    const patience = hasOthers || this.#requested.some(isPlain) ? longest : this.#fullPatience;
+    const longest = Math.min(LONG_PATIENCE_MS, (this.#host.timeout ?? Number.POSITIVE_INFINITY) / 2);
+    const mayBeLate = hasOthers || this.order.hasTimerOrIo || this.#requested.some(isPlain);
+    const patience = mayBeLate ? longest : this.#fullPatience;
     if (this.#ending || performance.now() - this.#deliveredAt >= patience) throw changed(call.stored, result);
     return true;
   }

@@ -51,3 +51,19 @@ test("a new call waits for a branch that is on its way to its result", async () 
   const handler = (task) => Promise.all([slow(task), model(task, "model-b")]);
   assert.deepEqual((await simulate(handler, { journal: saved("model-a") })).output, [0, "model-b"]);
 });
+
+test("an interrupted call waits for a branch that is slow outside of parts", async () => {
+  const model = (task, name) => task.run(name, () => name, { kind: "model" });
+  const handler = (task) => Promise.all([sleep(5_500).then(() => model(task, "model-a")), model(task, "model-b")]);
+  assert.deepEqual((await simulate(handler, { journal: saved("model-a") })).output, [0, "model-b"]);
+});
+
+test("a part may need fewer attempts than in the run that was interrupted", async () => {
+  const work = async (task) => {
+    await task.run("model", () => 1, { kind: "model" });
+    return task.run("tool", () => 2, { kind: "tool" });
+  };
+  const handler = (task) => task.run("group", () => work(task), { retry: { maxAttempts: 2 } });
+  const inside = saved("model model#2").map((result) => ({ ...result, name: `group#/${result.name}` }));
+  assert.equal((await simulate(handler, { journal: [output("#format", 2), ...inside], timeout: 20 })).output, 2);
+});

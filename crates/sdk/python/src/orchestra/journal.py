@@ -125,7 +125,7 @@ class Scope:
     reached_paid: int = -1
     """The last position that has been delivered: to any call, and to a wait or the call of a model or a tool."""
     has_rerun: bool = False
-    """Whether a part has begun that may have ended unsaved before. The results that were passed over follow from it."""
+    """Whether results that are passed over may follow from a part that has ended unsaved, or from a retry."""
 
     def next_expected(self) -> Record | None:
         while self.expected and self.expected[0].is_claimed:

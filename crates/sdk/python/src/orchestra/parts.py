@@ -82,6 +82,11 @@ class Parts:
         self._pump.refuses_repeats = False
 
     @property
+    def is_check(self) -> bool:
+        """Whether this is such a run. It must change nothing."""
+        return not self._pump.refuses_repeats
+
+    @property
     def parked(self) -> asyncio.Future[Result]:
         return self._pump.parked
 
@@ -288,6 +293,8 @@ class Parts:
         inner, handled, began = self._enter(call), sys.exc_info()[1], self._loop.time()
         input_json = "" if part.input is None else small_json(part.input, takes_objects=True)
         result: Result = {}
+        # An earlier run may have needed more attempts, each with parts of its own.
+        inner.has_rerun = part.retry is not None
         # It counts as running until its output is encoded, or a wait could end the handler without it.
         self._pump.running[call] = asyncio.current_task()
         try:

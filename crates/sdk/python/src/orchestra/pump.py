@@ -379,7 +379,9 @@ class Pump:
             return
         outer, record = found
         branches = outer.scope.branches
-        patience = _PATIENCE_WITH_OWNER if outer is call and branches.is_busy(record.branch) else _PATIENCE
+        # Some frameworks never look idle, so only these signs of a late branch are worth the long wait.
+        is_of_other = record.branch not in ("", outer.branch) or (outer is call and branches.is_busy(record.branch))
+        patience = _PATIENCE_WITH_OWNER if is_of_other or holding.has_timer(branches) else _PATIENCE
         if self.is_over or branches.are_idle() or self._stalled() >= min(patience, self._patience_max):
             raise skipped.changed(call, record)
 
