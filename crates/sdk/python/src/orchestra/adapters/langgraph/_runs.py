@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import copy
 import json
 import secrets
 import uuid
@@ -75,7 +74,7 @@ class Runner:
             config = merge_configs({"configurable": {"thread_id": f"{task.session}/{task.step}"}}, config)
             saver, start = await _rewind(task, saver, config)
             config["configurable"].pop("checkpoint_id", None)
-            graph = graph.copy({"checkpointer": _on_own_fork(saver)})
+            graph = graph.copy({"checkpointer": _OwnFork(saver)})
         while True:
             output = await self._invoke(graph, input, start)
             if isinstance(output, dict) and INTERRUPT in output:
@@ -139,7 +138,8 @@ async def _rewind(task: Task, saver: _Saver, config: RunnableConfig) -> tuple[_S
         return None if found is None else found.checkpoint["id"]
 
     first = await _calls.record(task, HarmlessPart("checkpoint"), find)
-    if task.is_trial:
+    # The last fork is the thread's state, so a check of an old session would set that back.
+    if task.is_trial or (task._parts.is_check and not isinstance(saver, InMemorySaver)):
         saver = await _trials.copy_thread(saver, config, first)
     # A checkpointer in memory may have lost it. It then has what this run has done again so far.
     if first is not None and (checkpoint := await find(first) or await find()):
@@ -150,25 +150,30 @@ async def _rewind(task: Task, saver: _Saver, config: RunnableConfig) -> tuple[_S
     return saver, merge_configs(config, empty)
 
 
-def _on_own_fork(saver: BaseCheckpointSaver[Any]) -> BaseCheckpointSaver[Any]:
+class _OwnFork(BaseCheckpointSaver[Any]):
     """A saver whose latest checkpoint is this run's. While the run is parked, others may fork the thread again."""
-    fork, latest = copy.copy(saver), dict[tuple[Any, str], str]()
 
-    def place(config: RunnableConfig) -> tuple[Any, str]:
-        return config["configurable"]["thread_id"], config["configurable"].get("checkpoint_ns", "")
+    def __init__(self, saver: _Saver) -> None:
+        self._forked, self._latest = saver, dict[tuple[Any, str], str]()
 
-    async def aput(config: RunnableConfig, checkpoint: Any, *rest: Any) -> RunnableConfig:
-        saved = await saver.aput(config, checkpoint, *rest)
-        latest[place(config)] = checkpoint["id"]
+    def __getattribute__(self, name: str) -> Any:
+        # Not a copy of the saver, which would have a state of its own, such as a connection that is opened on demand.
+        is_own = name in ("_forked", "_latest", "aput", "aget_tuple")
+        return object.__getattribute__(self, name) if is_own else getattr(self._forked, name)
+
+    async def aput(self, config: RunnableConfig, checkpoint: Any, *rest: Any, **options: Any) -> RunnableConfig:
+        saved = await self._forked.aput(config, checkpoint, *rest, **options)
+        self._latest[_place(config)] = checkpoint["id"]
         return saved
 
-    async def aget_tuple(config: RunnableConfig) -> CheckpointTuple | None:
-        if not config["configurable"].get("checkpoint_id") and (id := latest.get(place(config))):
-            config = merge_configs(config, {"configurable": {"checkpoint_id": id, "checkpoint_ns": place(config)[1]}})
-        return await saver.aget_tuple(config)
+    async def aget_tuple(self, config: RunnableConfig) -> CheckpointTuple | None:
+        if not config["configurable"].get("checkpoint_id") and (id := self._latest.get(_place(config))):
+            config = merge_configs(config, {"configurable": {"checkpoint_id": id, "checkpoint_ns": _place(config)[1]}})
+        return await self._forked.aget_tuple(config)
 
-    vars(fork).update(aput=aput, aget_tuple=aget_tuple)
-    return fork
+
+def _place(config: RunnableConfig) -> tuple[Any, str]:
+    return config["configurable"]["thread_id"], config["configurable"].get("checkpoint_ns", "")
 
 
 # The SDK names asyncio tasks after the next two functions, and stored names depend on that.
