@@ -17,7 +17,7 @@ from .options import Part, Usage, usage_fields, with_retries
 from .processes import is_interrupt
 from .published import Publisher
 from .pump import Pump, Result, Send, Suspended
-from .transcript import Transcript
+from .transcript import Transcript, is_private, privately
 from .values import is_unicode, small_json
 from .waits import Wait, racing
 
@@ -139,6 +139,8 @@ class Parts:
 
     def run(self, part: Part, work: Work, data: tuple[Any, ...], returns: Any) -> Coroutine[Any, Any, Any]:
         """`data` is what the part is given. It tells apart the calls of different branches."""
+        if is_private():
+            work = partial(privately, work)
         if not self._is_at_home():
 
             async def from_afar() -> Any:
