@@ -3,15 +3,23 @@
 import asyncio
 import json
 
+import agents
 import kit
 import pytest
 from kit import lookup, script
+from langchain.agents import create_agent
 from langchain_core.messages import AIMessage, ToolMessage
 from langgraph.checkpoint.memory import InMemorySaver
+from openai import AsyncOpenAI
+from pydantic_ai import Agent
+from pydantic_ai.capabilities import WebSearch
 from test_graphs import Log, chain
+from vendor import MODEL
 
 from orchestra import wire
+from orchestra.adapters.langchain import OrchestraMiddleware
 from orchestra.adapters.langgraph import _trials, run_graph
+from orchestra.adapters.pydantic_ai import OrchestraDurability
 from orchestra.offline import Run
 
 
@@ -44,6 +52,30 @@ def test_a_trial_calls_the_model_again_and_no_tool(framework, vendor):
     assert all(found in second.output_json for found in ("<a>", "<b>")), (first, second)
     play(handler, script([lookup("c")]), original=saved)
     assert vendor.tool_calls == {"a": 1, "b": 1}
+
+
+def with_web_search(framework):
+    """A function that runs an agent with that tool of the vendor."""
+    if framework == "openai_agents":
+        agent = kit.desk(framework).desk.clone(model=agents.OpenAIResponsesModel(MODEL, AsyncOpenAI()))
+        agent.tools = [agents.WebSearchTool()]
+        return lambda prompt: agents.Runner.run(agent, prompt)
+    if framework == "pydantic_ai":
+        agent = Agent(f"openai-responses:{MODEL}", name="a", capabilities=[WebSearch(), OrchestraDurability()])
+        return agent.run
+    agent = create_agent(kit.desk(framework).model, [{"type": "web_search"}], middleware=[OrchestraMiddleware()])
+    return lambda prompt: agent.ainvoke({"messages": prompt})
+
+
+@pytest.mark.parametrize("framework", kit.FRAMEWORKS)
+def test_a_trial_offers_a_tool_of_the_vendor_only_if_that_is_live(framework, vendor):
+    run = with_web_search(framework)
+
+    async def handler(task):
+        await run(script())
+
+    assert "`web_search` was not run" in play(handler, original=[])[0].failure.message
+    assert play(handler, original=[], live=["web_search"])[0].failure.code != "not_recorded"
 
 
 def test_a_trial_of_a_graph_begins_where_its_original_did_and_leaves_the_thread_alone():

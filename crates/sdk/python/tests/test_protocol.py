@@ -111,14 +111,14 @@ class Scripted(unittest.IsolatedAsyncioTestCase):
 
 
 class Workers(Scripted):
-    async def start(self, handler):
+    async def start(self, handler, **options):
         self.connections = asyncio.Queue()
 
         async def work(requests, context):
             self.connections.put_nowait(connection := Connection(context))
             await connection.broken.wait()
 
-        worker = Worker(await self.serve("WorkerService", Work=("stream_stream", "FromWorker", work)))
+        worker = Worker(await self.serve("WorkerService", Work=("stream_stream", "FromWorker", work)), **options)
         worker.task("q")(handler)
         running = asyncio.create_task(worker.run(handle_signals=False))
         self.worker, self.running = worker, running
@@ -134,7 +134,7 @@ class Workers(Scripted):
             previous.broken.set()
         node = await asyncio.wait_for(self.connections.get(), LIMIT)
         self.addCleanup(node.broken.set)
-        hello = await node.receive("hello")
+        hello = node.hello = await node.receive("hello")
         self.assertEqual((hello.large_values, hello.in_hand), (True, ["1"] if previous and has_task else []))
         await node.send(welcome={"lease_ms": 10_000, "large_values": True})
         return node

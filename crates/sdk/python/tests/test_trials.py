@@ -17,8 +17,9 @@ class Trials(test_protocol.Scripted):
 
     async def try_out(self, handler, input=None, answers=()):
         """Answers the questions of a trial in their order. Returns those, and its outcome."""
-        await self.start(handler)
+        await self.start(handler, trials=True)
         node, asked = await self.accept(), []
+        self.assertTrue(node.hello.trials)
         await node.send(task={"id": "1", "queue": "q", "input_json": json.dumps(input), "trial": True})
         while not (sent := await node.context.read()).HasField("outcome"):
             if sent.save.HasField("recorded"):
@@ -27,6 +28,10 @@ class Trials(test_protocol.Scripted):
             elif sent.HasField("save"):
                 await node.send(saved={"task": "1"})
         return asked, sent.outcome
+
+    async def test_a_worker_takes_no_trials_by_default(self):
+        await self.start(print)
+        self.assertFalse((await self.accept()).hello.trials)
 
     async def test_a_trial_runs_only_models_and_what_the_node_allows(self):
         made = []

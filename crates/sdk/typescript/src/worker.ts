@@ -78,6 +78,11 @@ export interface WorkerOptions extends ConnectionOptions {
    * first of them. New sessions go to the version that was the last to connect for the first time.
    */
   version?: string;
+  /**
+   * Lets `orchestra eval` run its handlers over past sessions. Set it only if they change nothing outside of parts,
+   * because that code runs for real. Otherwise a trial fails with `not_supported`.
+   */
+  trials?: boolean;
 }
 
 /** Runs the tasks of its queues. `urls` are gRPC URLs of nodes. One is enough: the worker learns the others. */
@@ -88,6 +93,7 @@ export class Worker {
   readonly #capacity: number;
   readonly #grace: number;
   readonly #concurrentWaits: boolean;
+  readonly #trials: boolean;
   readonly #name: string;
   readonly #version: string;
   readonly #log: (line: string) => void;
@@ -118,6 +124,7 @@ export class Worker {
     this.#connector = new Connector(options);
     this.#capacity = options.capacity ?? 8;
     this.#name = options.name ?? `${hostname()}-${process.pid}`;
+    this.#trials = options.trials ?? false;
     this.#concurrentWaits = options.concurrentWaits ?? false;
     const { grace = GRACE_MS, version, token, ca } = options;
     if (version !== undefined && !(typeof version === "string" && version)) {
@@ -236,7 +243,7 @@ export class Worker {
           in_hand: [...this.#running.keys(), ...this.#unrecorded.keys()],
           large_values: true,
           batches: true,
-          trials: true,
+          trials: this.#trials,
           version: this.#version,
         },
       });

@@ -6,12 +6,15 @@ import { readFileSync } from "node:fs";
 import { test } from "node:test";
 import { promisify } from "node:util";
 import { Server, ServerCredentials, status } from "@grpc/grpc-js";
+import { generateText, jsonSchema, stepCountIs, tool } from "ai";
 import { Client, File, StreamText, Worker } from "orchestra-sdk";
+import { durable } from "orchestra-sdk/ai";
 import { Cache } from "../dist/cache.js";
 import { method } from "../dist/connection.js";
 import { parse, stringify } from "../dist/json.js";
 import { parseInSlices } from "../dist/slices.js";
 import { Tools } from "../dist/tools.js";
+import { scripted as scriptedModel, told } from "./models.js";
 import { limited } from "./support.js";
 
 const MIB = 1 << 20;
@@ -37,7 +40,7 @@ const json = (value) => (_, answer) => answer(null, { json: JSON.stringify(value
 const lose = (call) => call.emit("error", { code: status.UNAVAILABLE, details: "the node is stopping" });
 
 /** Runs a worker. Returns a function that waits for its next connection, and greets it. */
-async function workerOf(t, handler) {
+async function workerOf(t, handler, options = {}) {
   const calls = new EventEmitter();
   const arrivals = on(calls, "call", limited());
   let [latest, running, isOver] = [];
@@ -53,7 +56,7 @@ async function workerOf(t, handler) {
     if (isOver) refuse(call);
     else calls.emit("call", call, on(call, "data", limited()));
   };
-  const worker = new Worker(await scripted(t, { Work }), { log() {} }).task("q", handler);
+  const worker = new Worker(await scripted(t, { Work }), { log() {}, ...options }).task("q", handler);
   running = assert.rejects(worker.run({ handleSignals: false }), { code: "refused" });
   return async () => {
     const [call, messages] = (await arrivals.next()).value;
@@ -333,7 +336,7 @@ test("a file has the media type of its content or name, and only valid ones are 
 
 /** Answers the questions of a trial in their order. Returns those, and its outcome. */
 async function tryOut(t, handler, answers, input = null) {
-  const [node, asked] = [await (await workerOf(t, handler))(), []];
+  const [node, asked] = [await (await workerOf(t, handler, { trials: true }))(), []];
   assert(node.hello.trials);
   node.call.write({ task: { id: "1", queue: "q", input_json: JSON.stringify(input), trial: true } });
   for (;;) {
@@ -342,6 +345,11 @@ async function tryOut(t, handler, answers, input = null) {
     if (save) node.call.write({ saved: { task: "1", ...(save.recorded && answers[asked.push(save.recorded) - 1]) } });
   }
 }
+
+test("a worker takes no trials by default", async (t) => {
+  const node = await (await workerOf(t, () => null))();
+  assert(!node.hello.trials);
+});
 
 test("a trial runs only models and what the node allows", async (t) => {
   const { parts } = JSON.parse(readFileSync(new URL("../../conformance.json", import.meta.url))).trial;
@@ -370,6 +378,40 @@ test("a trial runs only models and what the node allows", async (t) => {
     questions.map(({ asks }) => asks),
   );
 });
+
+test("an agent in a trial calls its model, and its tools get what is recorded", async (t) => {
+  const inputSchema = jsonSchema({ type: "object" });
+  const refund = tool({ inputSchema, needsApproval: () => false, execute: () => assert.fail("the tool has run") });
+  const model = scriptedModel([[["refund", { order: 7 }]], [["refund", { order: 8 }]], told]);
+  const handler = async () => {
+    const { steps, text } = await generateText(
+      durable({ model, prompt: "Help.", tools: { refund }, stopWhen: stepCountIs(3) }),
+    );
+    return [steps[0].toolResults[0].output, text];
+  };
+  const [asked, outcome] = await tryOut(t, handler, [{ recorded: { output_json: '"paid"' } }, {}]);
+  const [first, text] = JSON.parse(outcome.output_json);
+  assert.equal(first, "paid");
+  assert.match(text, /was not run/);
+  assert.deepEqual(
+    asked.map(({ tool, input_json }) => tool + input_json),
+    ['refund{"order":7}', 'refund{"order":8}'],
+  );
+});
+
+for (const [runs, expected] of [
+  [false, "not_recorded"],
+  [true, undefined],
+]) {
+  test(`a trial ${runs ? "offers" : "refuses"} a tool of the vendor`, async (t) => {
+    const [calls, inputSchema] = [[], jsonSchema({ type: "object" })];
+    const search = { type: "provider", id: "vendor.search", args: {}, isProviderExecuted: true, inputSchema };
+    const model = scriptedModel(["Found."], (step) => calls.push(step));
+    const handler = async () => (await generateText(durable({ model, prompt: "Look.", tools: { search } }))).text;
+    const [asked, outcome] = await tryOut(t, handler, [{ runs }]);
+    assert.deepEqual([asked[0].given_name, outcome.failure?.code, calls.length], ["search", expected, Number(runs)]);
+  });
+}
 
 test("the tools of a worker refuse a trial", async (t) => {
   const [, outcome] = await tryOut(t, (task) => new Tools().serve(task), [], { tool: "refund" });

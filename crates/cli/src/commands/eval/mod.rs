@@ -83,7 +83,7 @@ struct Change {
     #[arg(long, requires = "workflow")]
     profile: Option<String>,
     /// Run the handlers of this queue, which for a session of a single task may be another than its own. Their code
-    /// outside of parts runs too. Can be repeated.
+    /// outside of parts runs too, so their workers need the option `trials`. Can be repeated.
     #[arg(long = "queue", value_name = "QUEUE")]
     queues: Vec<String>,
     /// The version of their workers; by default the newest.

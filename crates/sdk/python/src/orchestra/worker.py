@@ -75,6 +75,9 @@ class Worker:
 
     With `concurrent_waits`, the branches of a handler may sleep and wait for signals at the same time. Otherwise that
     raises `TaskFailed`, except in :meth:`Task.wait_any`.
+
+    With `trials`, `orchestra eval` may run its handlers over past sessions. Set it only if they change nothing outside
+    of parts, because that code runs for real. Otherwise a trial fails with `not_supported`.
     """
 
     def __init__(
@@ -86,6 +89,7 @@ class Worker:
         ca: bytes | None = None,
         concurrent_waits: bool = False,
         version: str | None = None,
+        trials: bool = False,
     ) -> None:
         if version is not None and not (isinstance(version, str) and version):
             raise ValueError(f"version: expected a string that is not empty, or None, got {version!r}")
@@ -96,6 +100,7 @@ class Worker:
         self._connector = Connector(token, ca)
         self._capacity = capacity
         self._concurrent_waits = concurrent_waits
+        self._trials = trials
         self._name = name or f"{socket.gethostname()}-{os.getpid()}"
         self._instance = uuid.uuid4().hex
         self._handlers: dict[str, Handler] = {}
@@ -150,6 +155,7 @@ class Worker:
     def _copy_for(self, url: str) -> Worker:
         """A new worker with the same handlers."""
         copy = Worker(url, capacity=self._capacity, name=self._name, concurrent_waits=self._concurrent_waits)
+        copy._trials = self._trials
         copy._handlers, copy._version = self._handlers, self._version
         return copy
 
@@ -251,11 +257,18 @@ class Worker:
             "in_hand": in_hand,
             "large_values": True,
             "batches": True,
-            "trials": True,
+            "trials": self._trials,
             "version": self._version,
         }
         await stream.write(wire.FromWorker(hello=hello).SerializeToString())
-        first = await asyncio.wait_for(stream.read(), _CONNECT_TIMEOUT)
+        # Before Python 3.12, `wait_for` drops a cancellation that comes together with the result.
+        reading = asyncio.ensure_future(stream.read())
+        try:
+            if not (await asyncio.wait([reading], timeout=_CONNECT_TIMEOUT))[0]:
+                raise asyncio.TimeoutError
+        finally:
+            reading.cancel()
+        first = reading.result()
         if first is grpc.aio.EOF or first.WhichOneof("message") != "welcome":
             raise ConnectionError("the node closed the connection")
         if self._version and not first.welcome.versions:

@@ -27,6 +27,8 @@ export function durableModel(given: LanguageModel, run: Run, maxRetries: number 
     const unexecuted = step === 0 ? [] : resultsWithoutParts(parameters.prompt, run);
     run.executed.clear();
     const work = async () => {
+      // No original has these parts, so they fail unless the trial lets their names run for real.
+      for (const name of run.task.isTrial ? hosted(parameters, run) : []) await run.task.run(name, () => null);
       const transcript = currentTranscript() as Transcript;
       transcript.answerAs(run.agent);
       for (const { label, result, failed } of unexecuted) transcript.addResult(label, result, failed);
@@ -98,6 +100,16 @@ export function durableModel(given: LanguageModel, run: Run, maxRetries: number 
     model,
     middleware: { wrapGenerate: ({ params }) => generate(params), wrapStream: ({ params }) => stream(params) },
   });
+}
+
+/** What the vendor may run or change in a call: its own tools, and a conversation that it keeps. */
+function hosted({ tools = [], providerOptions = {} }: CallOptions, run: Run): string[] {
+  const names = tools
+    .filter(({ type, name }) => type === "provider" && !run.ownTools.has(name))
+    .map(({ name }) => name);
+  if (Object.values(providerOptions).some((options) => options?.conversation)) names.push("conversation");
+  if (Object.values(providerOptions).some((options) => options?.mcpServers)) names.push("mcp");
+  return names;
 }
 
 type Retry = ReturnType<typeof prepareRetries>["retry"];

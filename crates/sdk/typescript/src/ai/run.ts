@@ -21,6 +21,8 @@ export class Run {
   call?: number;
   /** The ids of that answer's calls that have become parts. */
   readonly executed = new Set<string>();
+  /** The names of the tools that the worker runs. */
+  readonly ownTools = new Set<string>();
   readonly agent: string;
   /** The callbacks of a stream may run in the context of its reader, so this is decided once. */
   readonly #isHidden = isHidden();

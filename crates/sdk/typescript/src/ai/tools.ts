@@ -101,6 +101,7 @@ export function durableTools(
   const durable = (toolName: string, tool: Tool): Tool => {
     const { execute } = tool;
     if (!execute) return tool;
+    run.ownTools.add(toolName);
     const call = async (given: unknown, execution: Execution, preliminary?: (output: unknown) => void) => {
       const id = `${toolName}:${execution.toolCallId}`;
       const request = take(id, given);

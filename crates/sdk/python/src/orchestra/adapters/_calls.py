@@ -178,6 +178,10 @@ def _untold(task: Task, agent: str) -> list[tuple[ToolLabel, str, bool]]:
     return results
 
 
+async def _nothing() -> None:
+    pass
+
+
 async def call_model(
     task: Task,
     agent: str | None,
@@ -186,13 +190,18 @@ async def call_model(
     schema_of: Callable[[str], Any],
     *,
     by_name: bool = False,
+    hosted: Iterable[str] = (),
 ) -> Any:
-    """Returns the `response` of the answer. `messages` are roles and texts that no earlier part has shown."""
+    """Returns the `response` of the answer. `messages` are roles and texts that no earlier part has shown. `hosted`
+    names what the vendor may run or change in this call: its own tools, and a `conversation` that it keeps."""
 
     name = agent or "agent"
     untold = _untold(task, name)
 
     async def answer() -> Any:
+        for effect in hosted if task.is_trial else ():
+            # No original has this part, so it fails unless the trial lets that name run for real.
+            await task.run(effect, _nothing)
         said = transcript(task)
         for result in untold:
             said.add_result(*result)

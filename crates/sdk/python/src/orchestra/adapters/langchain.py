@@ -143,10 +143,20 @@ async def _call_model(
 
     agent = config.get("metadata", {}).get("lc_agent_name")
     with hiding(_models.is_in_hook(config.get("metadata"))):
-        saved = await _calls.call_model(task, agent, _new_messages(request), answer, schema_of, by_name=by_name)
+        new, hosted = _new_messages(request), _hosted(request)
+        saved = await _calls.call_model(task, agent, new, answer, schema_of, by_name=by_name, hosted=hosted)
     answered: ModelResponse[Any] = ModelResponse(*_objects.load(saved))
     _langchain_turns.note(task, request, answered.result)
     return answered
+
+
+def _hosted(request: ModelRequest[Any]) -> list[str]:
+    """An agent passes a tool that is a dict on to the vendor. Google's have their name as their only key."""
+    given = [tool for tool in request.tools if isinstance(tool, dict) and tool]
+    names = [tool.get("type") or ("function" if "name" in tool else next(iter(tool))) for tool in given]
+    names += ["conversation"] if request.model_settings.get("conversation") else []
+    names += ["mcp"] if getattr(request.model, "mcp_servers", None) else []
+    return [name for name in names if name not in ("function", "custom", "object")]
 
 
 async def _call_tool(

@@ -37,6 +37,8 @@ __all__ = ["OrchestraRunner", "decide"]
 
 _Function = Callable[..., Any]
 _RESPONSE_FIELDS = ("response_id", "request_id", "raw_usage", "checkpoint_reason", "end_turn")
+# The tools that the worker runs, and those with which a vendor only finds or calls them.
+_OWN_TOOLS = (agents.FunctionTool, agents.CustomTool, agents.ToolSearchTool, agents.ProgrammaticToolCallingTool)
 
 # The agent whose turn it is, which its model is not told.
 _agent: ContextVar[list[str] | None] = ContextVar("orchestra_agent", default=None)
@@ -417,6 +419,7 @@ async def _call_model(
     model_settings: Any = None,
     tools: Sequence[agents.Tool] = (),
     *_: Any,
+    conversation_id: str | None = None,
     **__: Any,
 ) -> Any:
     items = [{"role": "user", "content": input}] if isinstance(input, str) else input
@@ -426,7 +429,9 @@ async def _call_model(
         content = [{"text": item["content"]}] if isinstance(item["content"], str) else item["content"]
         messages.append(("user", "\n".join(part["text"] for part in content if "text" in part)))
     schemas = {tool.name: tool.params_json_schema for tool in tools if isinstance(tool, agents.FunctionTool)}
-    return await _calls.call_model(task, (_agent.get() or [""])[0], messages, answer, schemas.get)
+    hosted = [tool.name for tool in tools if not isinstance(tool, _OWN_TOOLS)]
+    hosted += ["conversation"] if conversation_id else []
+    return await _calls.call_model(task, (_agent.get() or [""])[0], messages, answer, schemas.get, hosted=hosted)
 
 
 def _answer(model: Model, saved: Any, output: Sequence[Any], used: Any) -> _calls.Answer:

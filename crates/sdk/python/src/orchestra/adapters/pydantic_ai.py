@@ -267,9 +267,10 @@ class _Backend(durable_exec.JournalCallableOperationBackend[None]):
         try:
             if isinstance(operation_id, durable_exec.ModelRequestId):
                 history = cast("Sequence[messages.ModelMessage]", cache_key[1])
-                offered = (one for one in cache_key if isinstance(one, ModelRequestParameters))
+                offered = [one for one in cache_key if isinstance(one, ModelRequestParameters)]
                 schemas = {tool.name: tool.parameters_json_schema for one in offered for tool in one.function_tools}
-                return await _calls.call_model(task, self._agent, _new_messages(history), answer, schemas.get)
+                new, hosted = _new_messages(history), _hosted(cast("Mapping[str, Any]", cache_key[2] or {}), offered)
+                return await _calls.call_model(task, self._agent, new, answer, schemas.get, hosted=hosted)
             if isinstance(operation_id, durable_exec.ToolsetCallToolId):
                 tool, arguments, ctx, _ = cast("tuple[str, object, RunContext[Any], object]", cache_key)
                 call = _calls.ToolCall(ctx.tool_call_id or "", tool, arguments)
@@ -323,6 +324,15 @@ async def _streamed(events: AsyncIterable[messages.AgentStreamEvent]) -> AsyncIt
             case messages.PartDeltaEvent(delta=messages.TextPartDelta(content_delta=text)):
                 _calls.stream_text(text)
         yield event
+
+
+def _hosted(settings: Mapping[str, Any], offered: Sequence[ModelRequestParameters]) -> Iterator[str]:
+    kinds = [tool.kind for one in offered for tool in one.native_tools]
+    # The worker runs the first two, and the third only finds other tools.
+    yield from (kind for kind in kinds if kind not in ("memory", "computer", "tool_search"))
+    yield from (tool["type"] for tool in settings.get("openai_native_tools", ()))
+    if settings.get("openai_conversation_id"):
+        yield "conversation"
 
 
 def _new_messages(history: Sequence[messages.ModelMessage]) -> Iterator[tuple[str, str]]:
