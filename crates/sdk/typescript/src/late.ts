@@ -24,9 +24,9 @@ export class Bill {
     this.#send = send;
   }
 
-  /** Takes the sum of a part's reports, which grows in place, and the latest of them. The part may outlive the run. */
-  add(sum: ModelUsage, latest: ModelUsage): void {
-    this.#unsent.add(this.#isClosed ? latest : sum);
+  /** Takes the report of a part, which may outlive the run. */
+  add(usage: ModelUsage): void {
+    this.#unsent.add(usage);
     if (this.#isClosed) this.close();
   }
 
@@ -37,7 +37,7 @@ export class Bill {
   close(): void {
     this.#isClosed = true;
     // The cluster refuses parts without results, and counts their calls.
-    const part = (usage: ModelUsage) => ({ kind: "", input_json: "", duration_ms: 0, usage: { ...usage }, items: [] });
+    const part = (usage: ModelUsage) => ({ kind: "", input_json: "", duration_ms: 0, usage, items: [] });
     const results = [...this.#unsent].map((usage) => ({ name: "", failure_json: "", part: part(usage) }));
     if (results.length > 0) this.#send({ task: this.#task, after: this.#position, results });
     this.#position += results.length;

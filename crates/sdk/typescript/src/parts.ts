@@ -41,8 +41,8 @@ const REFUSALS_MAX = 100;
 export interface Host {
   /** Saves results behind the first `after`, and returns why that is impossible, if so. */
   save(after: number, results: SavedResult[]): Promise<TaskFailure | undefined>;
-  /** Learns the sum of what a part has reported about calls of models, and the latest report. */
-  noteUsage?(sum: ModelUsage, latest: ModelUsage): void;
+  /** Learns what a part has reported about a call of a model. */
+  noteUsage?(usage: ModelUsage): void;
   /** Tells people why the task does not go on. */
   report(text: string): void;
   readonly canceled: AbortSignal;
@@ -96,6 +96,8 @@ interface Running {
 interface Finished {
   readonly call: Call;
   readonly result: SavedResult;
+  /** What is saved just before that. */
+  readonly notes: SavedResult[];
   /** Throws its error, if it has failed. */
   readonly fail?: () => never;
   /** Also for an error that is not to be saved. */
@@ -391,8 +393,8 @@ export class Parts {
   reportUsage(usage: Usage): void {
     const part = this.#owners.get(this.#scope());
     if (!part) throw new TypeError("reportUsage: call it inside the part that calls the model, so that it counts once");
-    const [sum, latest] = part.report.add(usage);
-    this.#host.noteUsage?.(sum, latest);
+    const reported = part.report.add(usage);
+    this.#host.noteUsage?.(reported);
   }
 
   /** Sets the items of the part that is running. */
@@ -523,7 +525,8 @@ export class Parts {
       const text = this.#fatally(scope, () => encode(output, `the result of ${JSON.stringify(name)}`));
       const output_json =
         typeof text === "string" ? text : await text.catch((error) => this.#fatally(scope, thrower(error)));
-      finished = { call, result: { name, output_json, failure_json: "", part: report.finish() } };
+      const result = { name, output_json, failure_json: "", part: report.finish() };
+      finished = { call, result, notes: report.earlierCalls() };
       if (isLong(output_json)) this.#parsed.set(finished.result, await parseInSlices(output_json));
     } catch (error) {
       const failed = failure(error, "failed");
@@ -531,7 +534,7 @@ export class Parts {
       const result = { name, failure: withoutStack(failed), failure_json, part: report.finish() };
       const isSaved = isAnyOf(error, options.unsaved);
       const fail = thrower(isSaved ? error : raised(failed, failure_json, options.raises, error));
-      finished = { call, result, fail, isSaved };
+      finished = { call, result, notes: report.earlierCalls(), fail, isSaved };
       this.#failed.add(scope);
     }
     this.#running.delete(call);
@@ -702,17 +705,19 @@ export class Parts {
   async #saveOutputs(): Promise<void> {
     const end = this.#finished.findIndex(({ fail }) => fail);
     const outputs = this.#finished.slice(0, end < 0 ? undefined : end);
-    await this.#save(outputs.map(({ result }) => result));
+    await this.#save(outputs);
     for (const output of outputs) output.isSaved = true;
   }
 
   /** Saves results, after the failures that the handler has gone on from. Throws if the cluster refuses. */
-  async #save(next: SavedResult[], isBeforeWait = false): Promise<void> {
+  async #save(next: Finished[], isBeforeWait = false): Promise<void> {
     // A handler that has ended has not gone on, nor has a part that has failed: the next attempt tries these again.
     const goesOn = (scope: Scope) => (scope === this.#root ? !this.#ending : !this.#failed.has(scope));
     const failures = this.#failures.splice(0).filter(({ call, hasSequel }) => hasSequel || goesOn(call.scope));
     if (failures.length + next.length === 0 && !isBeforeWait) return;
-    await this.#send([...failures.map(({ result }) => result), ...next]);
+    const ended = [...failures, ...next];
+    if (ended.some(({ notes }) => notes.length > 0)) this.#journal.needFormat();
+    await this.#send(ended.flatMap(({ notes, result }) => [...notes, result]));
   }
 
   async #send(results: SavedResult[]): Promise<void> {

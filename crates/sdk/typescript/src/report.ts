@@ -1,7 +1,8 @@
 /** What the cluster is told about a part, for budgets, service levels and the dashboard. */
 
+import { randomUUID } from "node:crypto";
 import { cut } from "./failure.js";
-import type { ModelUsage, Part, PartItem } from "./generated/messages.js";
+import type { ModelUsage, Part, PartItem, SavedResult } from "./generated/messages.js";
 import { stringifyWithin } from "./json.js";
 import { toMessage } from "./plain.js";
 import type { PartOptions, Usage } from "./task.js";
@@ -18,8 +19,7 @@ export class Report {
   readonly #began = performance.now();
   readonly #kind?: string;
   readonly #input?: string;
-  #usage?: Record<string, string | number>;
-  #isFinished = false;
+  readonly #usages: ModelUsage[] = [];
   items: PartItem[] = [];
 
   /** Made before the part runs, which may change its input. */
@@ -28,31 +28,31 @@ export class Report {
     this.#input = inputJson(options);
   }
 
-  /** The amounts of several reports add up, and the last names the model. Returns their sum, and this one. */
-  add(usage: Usage): [ModelUsage, ModelUsage] {
-    const added = toMessage<ModelUsage>("ModelUsage", usage) as ModelUsage;
-    // The sum may have been saved by now.
-    if (this.#isFinished) return [added, added];
-    const isFirst = !this.#usage;
-    this.#usage ??= {};
-    for (const [name, value] of Object.entries(added)) {
-      this.#usage[name] =
-        typeof value === "string" ? cut(value, NAME_BYTES_MAX) : Number(this.#usage[name] ?? 0) + value;
-    }
-    // The cluster would take the amounts of that response for the whole sum.
-    if (!isFirst) delete this.#usage.response_id;
-    return [this.#usage as unknown as ModelUsage, added];
+  /** Takes the report of a call, and returns its message. */
+  add(usage: Usage): ModelUsage {
+    const fields = Object.entries(toMessage<ModelUsage>("ModelUsage", usage));
+    const short = fields.map(([name, value]) => [name, typeof value === "string" ? cut(value, NAME_BYTES_MAX) : value]);
+    this.#usages.push(Object.fromEntries(short));
+    return this.#usages.at(-1) as ModelUsage;
+  }
+
+  /** A part has room for one call. Each earlier one is a result that nobody asks for, with its own model and id. */
+  earlierCalls(): SavedResult[] {
+    return this.#usages.slice(0, -1).map((usage) => {
+      const part = { kind: "model", input_json: "", duration_ms: 0, usage, items: [] };
+      return { name: `#usage#/${randomUUID()}`, output_json: "null", failure_json: "", part };
+    });
   }
 
   /** Nothing for a plain part. */
   finish(): Part | null {
-    this.#isFinished = true;
-    if (!this.#kind && !this.#input && !this.#usage) return null;
+    const usage = this.#usages.at(-1);
+    if (!this.#kind && !this.#input && !usage) return null;
     return {
-      kind: this.#kind ?? (this.#usage ? "model" : ""),
+      kind: this.#kind ?? (usage ? "model" : ""),
       input_json: this.#input ?? "",
       duration_ms: Math.round(performance.now() - this.#began),
-      usage: this.#usage as ModelUsage | undefined,
+      usage,
       items: this.items,
     };
   }

@@ -74,7 +74,7 @@ export class Script {
 
   /** As opposed to the end of a wait, or a note of the SDK. */
   isPart({ name }: messages.SavedResult): boolean {
-    return !/^(#format|#set|conversation:)/.test(name) && !this.#opened.has(name);
+    return !/^(#format|#usage|#set|conversation:)/.test(name) && !this.#opened.has(name);
   }
 
   /** The result of the wait that ends next, if any does. */

@@ -446,7 +446,7 @@ export class Worker {
     setMaxListeners(Number.POSITIVE_INFINITY, canceled);
     const parts = new Parts(saved, {
       save: (after, results) => this.#save({ task: run.assigned.id, after, results }, canceled),
-      noteUsage: (sum, latest) => run.bill.add(sum, latest),
+      noteUsage: (usage) => run.bill.add(usage),
       report: (text) => {
         this.#logTask(run.assigned, `is held up: ${text}`);
         this.#progress(run.assigned.id, text);

@@ -178,6 +178,21 @@ test("the calls of a revoked task are sent until they are answered", async (t) =
   assert.equal((await next(third)).task, "2");
 });
 
+test("each call of a part is saved once, with its own model and response", async (t) => {
+  const connected = await workerOf(t, (task) =>
+    task.run("both", () => {
+      for (const model of ["a", "b"]) task.reportUsage({ model, responseId: `of-${model}`, inputTokens: 1 });
+    }),
+  );
+  const node = await connected();
+  node.call.write({ task: { id: "1", queue: "q" } });
+  const { results } = (await node.receive()).save;
+  const calls = results.flatMap(({ part }) => (part ? `${part.usage.model} ${part.usage.response_id}` : []));
+  assert.deepEqual([calls, results.at(-1).name], [["a of-a", "b of-b"], "both"]);
+  node.call.write({ saved: { task: "1" } });
+  assert.ok((await node.receive()).outcome);
+});
+
 test("only what the cache lacks is fetched", async () => {
   const cache = new Cache(2_000);
   // Each result is a letter, a mark is all letters so far, and a page has two results.
