@@ -11,7 +11,7 @@ use machine::{
 };
 use offload::offload;
 use serde_json::json;
-use shares::Shares;
+use shares::{Overdraft, Shares};
 use tokio::time::sleep;
 use workflow::{DeclaredBudget, evaluate::Template, payload::Payload};
 
@@ -48,7 +48,8 @@ pub(crate) async fn reserve(
     sorted.sort_by(|one, other| one.key.cmp(&other.key));
     for budget in sorted {
         let (account, shares) = (services.tenants.account(tenant, &budget.key), services.workers.shares());
-        let reserved = account.reserve(estimate, || Box::pin(shares.key_balance(tenant, budget))).await;
+        let read = || Box::pin(shares.key_balance(tenant, budget, overdraft(job)));
+        let reserved = account.reserve(estimate, read).await;
         match reserved {
             Ok(reservation) => job.bill.lock().reservations.push(Box::new(reservation)),
             Err((_, reason)) => return Some(refuse(job, budget, reason.for_key()).await),
@@ -61,7 +62,7 @@ pub(crate) async fn reserve(
 /// would otherwise get one. What a person has decided, such as a refund, is carried out all the same.
 pub(crate) async fn check_task(job: &Job, tenant: &str, budgets: &[KeyBudget]) -> Option<Refused> {
     loop {
-        match job.context.services.workers.shares().exceeded_key(tenant, budgets).await {
+        match job.context.services.workers.shares().exceeded_key(tenant, budgets, overdraft(job)).await {
             Ok(Some((budget, reason))) if is_undecided(job) => {
                 return Some(refuse(job, &budget, reason).await);
             }
@@ -70,6 +71,10 @@ pub(crate) async fn check_task(job: &Job, tenant: &str, budgets: &[KeyBudget]) -
         }
         sleep(POLL).await;
     }
+}
+
+fn overdraft(job: &Job) -> Option<Overdraft> {
+    Overdraft::of(&job.context.group.latest(), job.work.session, &[])
 }
 
 /// Whether it is certain that no approval of the session or of its ancestors has been decided.
@@ -152,7 +157,7 @@ pub(crate) async fn resume_paused(group: Group, shares: Arc<Shares>) {
             if row.limits.exceeded_by(row.total_usage()).is_some() {
                 continue;
             }
-            let exceeded = Box::pin(shares.exceeded_key(&row.tenant, &row.admission.budgets)).await;
+            let exceeded = Box::pin(shares.exceeded_key(&row.tenant, &row.admission.budgets, None)).await;
             if matches!(exceeded, Ok(None)) {
                 let resume = Resume {
                     session,

@@ -14,6 +14,7 @@ use crate::{
     budgets::Balance,
     handle::Shares,
     heard::{Place, Question},
+    overdraft::Overdraft,
     spend_questions,
 };
 
@@ -23,12 +24,18 @@ impl Shares {
     /// # Errors
     ///
     /// A shard of this node cannot be read.
-    pub async fn key_balance(&self, tenant: &str, budget: &KeyBudget) -> Result<Balance, storage::Error> {
+    pub async fn key_balance(
+        &self,
+        tenant: &str,
+        budget: &KeyBudget,
+        overdraft: Option<Overdraft>,
+    ) -> Result<Balance, storage::Error> {
         if !budget.limits.are_set() {
             return Ok(None);
         }
         let spend = self.key_spend(tenant, &budget.key, self.other_regions(tenant)).await?;
-        Ok(Some((budget.ceiling(spend.raised), spend.spent)))
+        let ceiling = budget.ceiling(spend.raised);
+        Ok(Some((overdraft.map_or(ceiling, |overdraft| overdraft.widen(ceiling, spend.spent)), spend.spent)))
     }
 
     /// The first of these budgets that allows no more calls.
@@ -40,9 +47,10 @@ impl Shares {
         &self,
         tenant: &str,
         budgets: &[KeyBudget],
+        overdraft: Option<Overdraft>,
     ) -> Result<Option<(KeyBudget, PauseReason)>, storage::Error> {
         for budget in budgets {
-            let balance = self.key_balance(tenant, budget).await?;
+            let balance = self.key_balance(tenant, budget, overdraft).await?;
             if let Some(reason) = balance.and_then(|(ceiling, spent)| ceiling.exceeded_by(spent)) {
                 return Ok(Some((budget.clone(), reason.for_key())));
             }

@@ -245,6 +245,31 @@ async fn a_spent_key_stops_no_task_that_has_begun_or_was_approved() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_turn_overdraws_its_key_to_finish_and_while_an_approval_waits() {
+    let (node, _) = node().await;
+    let _parts = serve_programs(options(&node, "q"));
+    let start = async |conversation: &str, steps: Value, program: Value| {
+        let (limits, named) = (json!({"per": "c1", "tokens": 100}), json!({"name": conversation}));
+        let workflow = json!({"name": "w", "limits": limits, "conversation": named, "steps": steps});
+        node.start_inline(&workflow, &program).await
+    };
+    let task = json!({"id": "t", "task": {"queue": "q", "input": "input", "conversation": true}});
+    let say = async |conversation: &str, tokens: u64| {
+        let usage = json!({"provider": "p", "model": "plain", "input_tokens": tokens, "output_tokens": 1});
+        let id = start(conversation, json!([task]), json!([{"run": "model", "usage": usage}])).await;
+        node.until(&id, &["completed", "failed"]).await["error"]["code"].take()
+    };
+    let asking = json!([{"id": "v", "value": "1"}, {"id": "ok", "wait": {"approval": "v"}}, task]);
+    node.until(&start("ann", asking, json!([])).await, &["waiting"]).await;
+
+    let (answered, refused) = (Value::Null, json!("limit_key_tokens"));
+    assert_eq!(say("other", 110).await, answered, "it crosses the limit");
+    assert_eq!(say("other", 1).await, refused);
+    assert_eq!(say("ann", 500).await, answered, "it might withdraw the approval");
+    assert_eq!(say("ann", 1).await, refused, "the overdraft is spent");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_child_adds_the_key_of_its_workflow_to_that_of_its_parent() {
     let (node, _) = node().await;
     let source = per_customer(&json!({"tokens": 5_000}), &ask("plain")).to_string();

@@ -96,7 +96,7 @@ impl Matching {
                 return refused("malformed_result", problem);
             }
         };
-        let has_usage = results.iter().any(|saved| saved.report().is_some());
+        let calls: Vec<_> = results.iter().filter_map(|saved| Some(saved.report()?.usage)).collect();
         let resolve = ResolveStep {
             session: id.session,
             step: id.step,
@@ -118,7 +118,9 @@ impl Matching {
             }
             Ok(_) => {
                 // Before the answer, upon which the worker would call the next model.
-                if has_usage && Box::pin(self.enforce_budgets(group, id, tenant, unpriced)).await? {
+                if !calls.is_empty()
+                    && Box::pin(self.enforce_budgets(group, id, tenant, unpriced, &calls)).await?
+                {
                     return refused("revoked", "the result is saved, and a budget is used up".to_owned());
                 }
                 let saved = api::Saved {

@@ -7,6 +7,7 @@ use machine::{
     Read as _, Report, Resolution, ResolveStep, SessionUsage, TokenDetails, Usage, limits,
 };
 use proto::api::{ModelUsage, SavedResult};
+use shares::Overdraft;
 
 use super::{Ended, Matching};
 use crate::{TaskId, request::REQUEST_TIMEOUT};
@@ -123,21 +124,22 @@ impl Matching {
         }
     }
 
-    /// Takes a task from its worker if a budget allows no further call. Returns whether it did, or `None` if the save
-    /// must be repeated.
+    /// Takes a task from its worker if a budget allows no call after the `reported` ones. Returns whether it did, or
+    /// `None` if the save must be repeated.
     pub(super) async fn enforce_budgets(
         &self,
         group: &Group,
         id: TaskId,
         tenant: &str,
         unpriced: Option<Failure>,
+        reported: &[Usage],
     ) -> Option<bool> {
         // The worker's next call needs room in the region's share. If the world has none, the balance shows that.
         let room = self.shares.reserve_call(group, tenant, Usage::default());
         drop(tokio::time::timeout(REQUEST_TIMEOUT / 2, room).await.ok()?);
         let halt = match self.halt(group, id.session, tenant, unpriced).ok()? {
             Some(halt) => Some(halt),
-            None => Box::pin(self.halt_at_key(group, id.session, tenant)).await.ok()?,
+            None => Box::pin(self.halt_at_key(group, id.session, tenant, reported)).await.ok()?,
         };
         let Some(halt) = halt else { return Some(false) };
         if let Halt::Paused(session, reason) = &halt {
@@ -171,14 +173,16 @@ impl Matching {
         group: &Group,
         id: SessionId,
         tenant: &str,
+        reported: &[Usage],
     ) -> Result<Option<Halt>, storage::Error> {
-        let budgets = {
+        let (budgets, overdraft) = {
             let view = group.latest();
-            let budgets = view.session(id).map(|row| row.admission.budgets.clone());
+            let budgets = view.session(id).map(|row| row.admission.budgets.clone()).unwrap_or_default();
+            let overdraft = if budgets.is_empty() { None } else { Overdraft::of(&view, id, reported) };
             view.check()?;
-            budgets.unwrap_or_default()
+            (budgets, overdraft)
         };
-        let Some((budget, reason)) = self.shares.exceeded_key(tenant, &budgets).await? else {
+        let Some((budget, reason)) = self.shares.exceeded_key(tenant, &budgets, overdraft).await? else {
             return Ok(None);
         };
         Ok(Some(match budget.on_exceeded {
