@@ -133,7 +133,8 @@ definitions:
         description: >-
           The template of a budget key over `input`, such as a customer: 1 to 128 bytes. With this or `period`, `tokens`
           and `cost_usd` limit what all sessions of the tenant with that key spend together, and not the session. The
-          `budget_key` of a start replaces it. A child keeps the keys of its parent, and adds its own.
+          `budget_key` of a start replaces it. A child keeps the keys of its parent, and adds its own. In a
+          conversation, that has to be a constant or one of its parent's, because a message may have chosen the input.
       period:
         anyOf: [{enum: [month]}, {$ref: "#/definitions/duration"}]
         default: month
@@ -144,7 +145,7 @@ definitions:
       limit_steps, limit_tokens, limit_cost, limit_iterations, limit_duration: The session has reached that limit.
       limit_tenant_cost, limit_tenant_tokens: The tenant has reached its monthly budget.
       limit_key_cost, limit_key_tokens: A budget key of the session has reached that limit.
-      no_budget_key: The workflow of a child needs a budget key, and neither its parent nor its input gives one.
+      no_budget_key: The workflow of a child needs a budget key, and gets none that `per` allows.
       budget_undecided: Nobody has decided about a pause in time.
 
   retry:

@@ -111,13 +111,17 @@ async fn refuse(job: &Job, budget: &KeyBudget, reason: PauseReason) -> Refused {
 }
 
 /// The budget that the workflow of a child declares. Without `per`, it is for the innermost key of the parent.
+///
+/// The input of a turn may come from a page, which must not spend the budget of another customer. Nothing tells which
+/// of it has reached a child, so that takes no new key from its input.
 pub(crate) async fn of_child(
     job: &Job,
     (declared, definition): (&DeclaredBudget, &Definition),
-    (input, inherited): (&Bytes, Option<&str>),
+    (input, inherited): (&Bytes, &[String]),
+    is_in_turn: bool,
 ) -> Result<KeyBudget, Failure> {
     let invalid = |why: &str| permanent("no_budget_key", format!("workflow {}: {why}", definition.name));
-    let key = match (&declared.per, inherited) {
+    let key = match (&declared.per, inherited.last()) {
         (Some(per), _) => {
             let variables = offload(input.len(), || {
                 let fields = Payload::read(input.clone()).ok()?.small_fields(&|name| per.contains(name));
@@ -127,7 +131,7 @@ pub(crate) async fn of_child(
                 (vec![Template::name("limits.per", per)], variables.unwrap_or_default());
             job.evaluation().render(templates, variables.as_bytes()).await?.pop().unwrap_or_default()
         }
-        (None, Some(key)) => key.to_owned(),
+        (None, Some(key)) => key.clone(),
         (None, None) => {
             return Err(invalid("its limits have a `period`: add `per`, or give its parent a key"));
         }
@@ -135,6 +139,13 @@ pub(crate) async fn of_child(
     if !(1..=limits::NAME_BYTES_MAX).contains(&key.len()) {
         let (max, found) = (limits::NAME_BYTES_MAX, key.len());
         return Err(invalid(&format!("limits.per: expected 1 to {max} bytes; found {found}")));
+    }
+    let is_computed = declared.per.as_ref().is_some_and(|per| *per != key);
+    if is_in_turn && is_computed && !inherited.contains(&key) {
+        return Err(invalid(&format!(
+            "limits.per: in a conversation, a child takes no new key from its input, which a message may have chosen; \
+             found {key:?}: give the turn that key, with `budget_key` or a `per` of its own"
+        )));
     }
     let on_exceeded = definition.limits.on_exceeded.unwrap_or(OnExceeded::Stop);
     Ok(KeyBudget { key, limits: declared.limits, on_exceeded })

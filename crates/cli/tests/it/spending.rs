@@ -282,6 +282,18 @@ async fn a_child_adds_the_key_of_its_workflow_to_that_of_its_parent() {
     for key in ["ann", "team"] {
         assert_eq!(key_balance(&node, key).await["spent"]["tokens"], 1_000, "{key}");
     }
+
+    // The input of a turn may come from a page.
+    let mut turn = start;
+    turn["workflow"]["conversation"] = json!({"name": "c"});
+    let answer = json!({"id": "b", "agent": {"role": "plain", "prompt": "Hi.", "conversation": true}});
+    turn["workflow"]["steps"].as_array_mut().unwrap().push(answer);
+    for (key, code) in [("bob", json!("no_budget_key")), ("ann", Value::Null)] {
+        turn["budget_key"] = json!(key);
+        let (_, started) = node.post("/v1/sessions", &turn).await;
+        let ended = node.until(started["id"].as_str().unwrap(), &["completed", "failed"]).await;
+        assert_eq!(ended["error"]["code"], code, "{ended}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -35,8 +35,10 @@ pub(super) struct Origin {
     descendants: usize,
     /// The key of the step, from which those of its children follow; `None` before feature level 5.
     key: Option<String>,
-    /// Its innermost budget key.
-    budget_key: Option<String>,
+    /// Its budget keys, the outermost first.
+    budget_keys: Vec<String>,
+    /// Whether it is a turn of a conversation, or descends from one.
+    is_in_turn: bool,
     /// Whether it is a trial, and so its children are.
     pub(super) is_trial: bool,
 }
@@ -52,7 +54,8 @@ impl Origin {
         Ok(Self {
             key: rows.view.shard().has(Feature::LastingEffects).then(key).transpose()?,
             tenant: rows.session.tenant.clone(),
-            budget_key: rows.session.admission.budgets.last().map(|budget| budget.key.clone()),
+            budget_keys: rows.session.admission.budgets.iter().map(|budget| budget.key.clone()).collect(),
+            is_in_turn: root.conversation().is_some(),
             durability: rows.session.durability,
             is_trial: rows.session.trial().is_some(),
             depth: ancestors.len(),
@@ -74,8 +77,9 @@ impl Origin {
     ) -> Result<(), Failure> {
         // No customer pays for a trial.
         if let Some(declared) = declared.budget.as_ref().filter(|_| !self.is_trial) {
-            let given = (&child.input, self.budget_key.as_deref());
-            child.budget = Some(Box::pin(key_budgets::of_child(job, (declared, definition), given)).await?);
+            let given = (&child.input, self.budget_keys.as_slice());
+            let budget = Box::pin(key_budgets::of_child(job, (declared, definition), given, self.is_in_turn));
+            child.budget = Some(budget.await?);
         }
         Ok(())
     }
