@@ -36,8 +36,8 @@ pub struct StreamItem {
     /// To resume after. A server-sent event has it beside its data.
     #[serde(skip)]
     pub id: String,
-    /// `delta`, `reset`, `committed`, `tool_called`, `tool_result`, `approval_requested`, `approval_decided` or
-    /// `ended`.
+    /// `delta`, `reset`, `committed`, `tool_called`, `tool_result`, `approval_requested`, `approval_decided`,
+    /// `paused`, `resumed` or `ended`.
     pub r#type: Cow<'static, str>,
     /// The path of the step. A `reset` without one discards everything, and the stream begins again.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -54,10 +54,11 @@ pub struct StreamItem {
     /// At most 64 KiB.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub text: Option<String>,
-    /// For `reset`: `restarted`, `failed`, `canceled`, `revised` or `takeover`.
+    /// For `reset`: `restarted`, `failed`, `canceled`, `revised` or `takeover`. For `paused`: the limit, such as
+    /// `key_cost`. For `ended`: the code of the error, if the session has failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<Cow<'static, str>>,
-    /// For `committed`, tools and approvals: the number of the event.
+    /// For `committed`, tools, approvals and pauses: the number of the event.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub seq: Option<u64>,
     /// For `committed`: the agent's turn, if it has called tools and goes on.
@@ -96,7 +97,7 @@ pub struct StreamItem {
     /// For `approval_requested`: to send with the decision, like `step`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub digest: Option<String>,
-    /// For `approval_requested`: when it times out.
+    /// For `approval_requested` and `paused`: when it times out.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub until: Option<String>,
     /// For `approval_decided`: `approve`, `edit` or `reject`, or without a decision `expired` or `canceled`.
@@ -118,8 +119,8 @@ pub struct StreamedItem {
     /// To resume after with `Last-Event-ID`; opaque.
     pub id: String,
     /// `delta` appends text to a step, `reset` discards what it has got since its last `committed`, `committed` makes
-    /// that final, and `ended` ends the stream. `tool_called`, `tool_result`, `approval_requested` and
-    /// `approval_decided` report these facts.
+    /// that final, and `ended` ends the stream. `tool_called`, `tool_result`, `approval_requested`,
+    /// `approval_decided`, `paused` and `resumed` report these facts.
     pub event: String,
     /// An object with `type`, and as far as they apply `step`, `dispatch`, `kind`, `offset`, `text`, `reason`, `seq`,
     /// `turn`, `status`, `agent`, `call`, `tool`, `tool_call`, `arguments`, `result`, `failed`, `prompt`, `value`,

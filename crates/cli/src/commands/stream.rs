@@ -161,6 +161,9 @@ impl Lines {
                 };
                 format!("{}{step}: {fact}\n", self.end())
             }
+            "paused" if !self.is_beside_progress => {
+                format!("{}{step}: is paused ({})\n", self.end(), escape::one_line(reason))
+            }
             "committed" | "ended" => {
                 self.skipped.remove(&step);
                 self.end().to_owned()

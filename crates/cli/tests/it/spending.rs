@@ -236,6 +236,9 @@ async fn a_spent_key_stops_no_task_that_has_begun_or_was_approved() {
     node.until(&approved, &["waiting"]).await;
     let refused = node.until(&start(json!([task("refund")])).await, &["completed", "failed"]).await;
     assert_eq!(refused["error"]["code"], "limit_key_tokens");
+    let path = format!("/v1/sessions/{}/stream", refused["id"].as_str().unwrap());
+    let items = node.request(Method::GET, &path).send().await.unwrap().text().await.unwrap();
+    assert!(items.contains(r#""reason":"limit_key_tokens""#), "{items}");
 
     node.post(&format!("/v1/sessions/{begun}/signal"), &json!({"name": "go"})).await;
     node.post(&format!("/v1/sessions/{approved}/approve"), &json!({"decision": "approve"})).await;

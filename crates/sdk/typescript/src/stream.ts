@@ -37,8 +37,12 @@ export type StreamItem =
       })
   /** Ends each `approval_requested`, also one that nobody has decided. */
   | (Fact & { type: "approval_decided"; decision: "approve" | "edit" | "reject" | "expired" | "canceled" })
-  /** The last item. */
-  | { id: string; type: "ended"; status: "completed" | "failed" | "canceled" };
+  /** The session waits at a limit, such as `key_cost`, and fails at `until`. */
+  | { id: string; type: "paused"; seq: number; reason: string; until?: string }
+  /** It goes on after a limit. */
+  | { id: string; type: "resumed"; seq: number }
+  /** The last item. `reason` is the code of the error, if the session has failed. */
+  | { id: string; type: "ended"; status: "completed" | "failed" | "canceled"; reason?: string };
 
 const TYPES = [
   "delta",
@@ -48,6 +52,8 @@ const TYPES = [
   "tool_result",
   "approval_requested",
   "approval_decided",
+  "paused",
+  "resumed",
   "ended",
 ];
 const KINDS = ["text", "reasoning", "output"];

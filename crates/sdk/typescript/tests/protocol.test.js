@@ -303,6 +303,8 @@ test("a stream resumes behind its last item, and resets take text back", async (
     { type: "reset", step: "a", kind: "text", reason: "revised" },
     delta("a", " t"),
     delta("a", "wo\x1b"),
+    { type: "paused", seq: 3, reason: "key_cost" },
+    { type: "resumed", seq: 4 },
     { type: "ended", status: "completed" },
   ].map((item, index) => ({ id: String(index + 1), ...item }));
   const StreamSession = (call) => {

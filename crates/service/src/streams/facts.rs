@@ -1,4 +1,4 @@
-//! What an event tells a stream beside the end of a dispatch: the saved answers of tasks, tools and approvals.
+//! What an event tells a stream beside the end of a dispatch: saved answers of tasks, tools, approvals and pauses.
 
 use api::{Result, Text, sessions::Shown, stream::StreamItem};
 use engine::values::Values;
@@ -33,10 +33,25 @@ struct ToolCall {
     block: u16,
 }
 
+/// The item of an event that is about no step. A page may read it, so it has no amounts.
+fn of_session(data: &EventData) -> Option<StreamItem> {
+    match data {
+        EventData::SessionPaused { reason, until } => Some(StreamItem {
+            reason: Some(reason.code.clone().into()),
+            until: until.map(|until| Text(until).to_string()),
+            ..StreamItem::new("paused", None)
+        }),
+        EventData::SessionResumed { .. } => Some(StreamItem::new("resumed", None)),
+        _ => None,
+    }
+}
+
 impl<'a, R: Read> Facts<'a, R> {
     /// The entries of an event.
     pub(super) fn of(&self, event: &Event) -> Result<Vec<Entry>> {
-        let Some(step) = event.step else { return Ok(Vec::new()) };
+        let Some(step) = event.step else {
+            return Ok(Vec::from_iter(of_session(&event.data).map(Box::new).map(Entry::Fact)));
+        };
         let items: Vec<StreamItem> = match &event.data {
             EventData::ResultSaved { saved, .. } => {
                 let shown = saved.items().iter().filter(|item| !item.hidden);

@@ -284,8 +284,8 @@ impl SessionStream {
         self.reset_canceled(page.status.is_some())?;
         if let Some(status) = page.status {
             self.transcript.cursor.is_ended = true;
-            self.transcript
-                .push(StreamItem { status: Some(status.name().into()), ..StreamItem::new("ended", None) });
+            let (status, reason) = (Some(status.name().into()), page.error.map(Into::into));
+            self.transcript.push(StreamItem { status, reason, ..StreamItem::new("ended", None) });
         }
         Ok(())
     }

@@ -31,6 +31,8 @@ pub(super) struct Page {
     pub(super) last: Option<Mark>,
     /// Set if the session has ended, and has no further events.
     pub(super) status: Option<SessionStatus>,
+    /// The code of its error, if it has failed.
+    pub(super) error: Option<String>,
 }
 
 impl Streams {
@@ -75,6 +77,8 @@ impl Streams {
         }
         approvals.next = next;
         page.status = (row.status.is_ended() && next >= row.next_seq).then_some(row.status);
+        let error = row.error.as_ref().filter(|_| page.status == Some(SessionStatus::Failed));
+        page.error = error.map(|error| error.failure.code.clone());
         Ok(page)
     }
 

@@ -19,8 +19,8 @@ class StreamItem:
     """To resume after it."""
     type: str
     """`delta`: append `text`. `reset`: discard what the step has got since its last `committed`. `committed`: that is
-    final. `ended`: the session has ended. `tool_called`, `tool_result`, `approval_requested` and `approval_decided`
-    report these facts."""
+    final. `ended`: the session has ended. `tool_called`, `tool_result`, `approval_requested`, `approval_decided`,
+    `paused` and `resumed` report these facts."""
     step: str | None = None
     """The path of the step. The answer of a handler's model is a step of its own, `TASK/CALL`. A `reset` without one
     discards everything, and the stream begins again."""
@@ -33,9 +33,10 @@ class StreamItem:
     text: str = ""
     """Empty except in a `delta`."""
     reason: str | None = None
-    """For `reset`: `restarted`, `failed`, `canceled`, `revised` or `takeover`."""
+    """For `reset`: `restarted`, `failed`, `canceled`, `revised` or `takeover`. For `paused`: the limit, such as
+    `key_cost`. For `ended`: the code of the error, if the session has failed."""
     seq: int | None = None
-    """For `committed`, tools and approvals: the number of the event."""
+    """For `committed`, tools, approvals and pauses: the number of the event."""
     turn: int | None = None
     """For `committed`: the agent's turn, if it has called tools and goes on."""
     status: str | None = None
@@ -61,7 +62,7 @@ class StreamItem:
     digest: str | None = None
     """For `approval_requested`: to send with the decision, like `step`."""
     until: str | None = None
-    """For `approval_requested`: when it times out, in RFC 3339."""
+    """For `approval_requested` and `paused`: when it times out, in RFC 3339."""
     decision: str | None = None
     """For `approval_decided`: `approve`, `edit` or `reject`, or without a decision `expired` or `canceled`."""
 

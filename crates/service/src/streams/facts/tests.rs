@@ -235,4 +235,7 @@ fn a_task_is_taken_for_a_pause_whatever_has_happened_since_that_began() {
     taken.retain(|event| matches!(event.data, EventData::StepRedispatched { .. }));
     let for_pause: Vec<_> = taken.iter().map(|event| is_taken_for_pause(&tables, session, event)).collect();
     assert_eq!(for_pause, [true, false]);
+    let told = items(&tables);
+    let told: Vec<_> = told.iter().map(|item| (&*item.r#type, item.reason.as_deref())).collect();
+    assert_eq!(told, [("paused", Some("tokens")), ("resumed", None)]);
 }
