@@ -32,7 +32,7 @@ pub const GET: Endpoint<(), (), Conversation> = Endpoint::new(Operation::GetConv
 /// Lists the exchanges of a conversation.
 pub const EXCHANGES: Endpoint<ExchangesQuery, (), ExchangePage> =
     Endpoint::new(Operation::ListExchanges, |doc| {
-        doc.summary("List the messages of a conversation with their answers, oldest first")
+        doc.summary("List the messages of a conversation with their answers, and those that are unfinished")
             .path("name", name_schema());
     });
 
@@ -134,10 +134,25 @@ pub struct ExchangesQuery {
 /// A page of exchanges.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct ExchangePage {
-    /// The exchanges, oldest first.
+    /// The exchanges, in the order of their answers.
     pub exchanges: Vec<Exchange>,
+    /// On the last page: the turn that works, up to 32 that are in line, and up to 32 that wait for a person, oldest
+    /// first. Their streams have their answers.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unfinished: Vec<UnfinishedTurn>,
     /// The `from` of the next page; null on the last page.
     pub next: Option<u64>,
+}
+
+/// A message whose session has not ended.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+pub struct UnfinishedTurn {
+    /// Its session.
+    pub session: Text<SessionId>,
+    /// When that was started.
+    pub sent_at: Text<Timestamp>,
+    /// The input of the session; null above 16 KiB.
+    pub input: Value,
 }
 
 /// A call of a tool in an exchange.
@@ -160,6 +175,10 @@ pub struct Exchange {
     pub session: Text<SessionId>,
     /// When it was added.
     pub at: Text<Timestamp>,
+    /// When its session was started, or for an exchange from before release 0.5, `at`. A chat shows exchanges in this
+    /// order, since later messages overtake a turn that waits for a person.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sent_at: Option<Text<Timestamp>>,
     /// The agent's rendered `prompt`, or the message that a handler has answered.
     pub prompt: String,
     /// The value of the agent's `files`.

@@ -92,7 +92,7 @@ pub enum TokenRight {
     Cancel,
     /// Send messages to the conversation.
     Send,
-    /// List the exchanges of the conversation.
+    /// List the exchanges of the conversation, and its unfinished turns with their inputs.
     History,
     /// Give scores, in the name of the token's maker.
     Score,

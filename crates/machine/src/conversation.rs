@@ -69,6 +69,8 @@ pub struct ExchangeRow {
     pub session: SessionId,
     /// When it was added.
     pub at: Timestamp,
+    /// When that session was started. Since feature level 5, and 0 before.
+    pub sent_at: Timestamp,
     /// What was said.
     pub exchange: Exchange,
 }
@@ -222,7 +224,9 @@ impl<T: Tables> Update<'_, T> {
             add_holder(self.tables, digest);
         }
         let key = Key::Exchange(row.id, row.exchanges);
-        let added = ExchangeRow { session: self.id, at: self.now, exchange: reply.exchange.clone() };
+        let sent_at =
+            if self.tables.shard().has(Feature::Turns) { self.row.created_at } else { Timestamp(0) };
+        let added = ExchangeRow { session: self.id, at: self.now, sent_at, exchange: reply.exchange.clone() };
         self.tables.expect_none(&key);
         self.tables.put(key, Row::Exchange(Box::new(added)));
         self.close_conversation(row);
@@ -286,7 +290,7 @@ impl<T: Tables> Update<'_, T> {
             add_holder(self.tables, digest);
         }
         row.bytes = row.bytes + exchange.bytes() - remove_notes(self.tables, self.now, row.id);
-        let notes = ExchangeRow { session: self.id, at: self.now, exchange };
+        let notes = ExchangeRow { session: self.id, at: self.now, sent_at: Timestamp(0), exchange };
         self.tables.put(Key::Exchange(row.id, NOTES), Row::Exchange(Box::new(notes)));
         if self.tables.shard().chunks > 0 {
             self.effects.push(Effect::Timer { at: self.now });

@@ -137,7 +137,7 @@ pub use row::{EffectKeys, OnExceeded, Parent, PauseReason, Paused, Tree};
 pub use schedule::{Fired, Schedule, ScheduleRow, ScheduleSlot, ScheduleUpdate, SlotAction, due_schedules};
 pub use session::{
     admission::{Admission, IfLocked, Lock, LockRow, Priority, QueuedRow},
-    aside::{OpenApproval, open_approvals, unfinished_turns},
+    aside::{OpenApproval, open_approvals, open_turns, unfinished_turns},
     chain::{chain, event_digest},
     correct::Corrections,
     dead_letters::old_dead_letters,

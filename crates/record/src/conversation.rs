@@ -37,12 +37,13 @@ pub(super) fn decode_row(row: &storage::ConversationRow) -> Result<ConversationR
 
 pub(super) fn encode_exchange_row(row: &ExchangeRow) -> storage::ExchangeRow {
     let exchange = Some(encode_exchange(&row.exchange));
-    storage::ExchangeRow { session: session(row.session), at: row.at.0, exchange }
+    storage::ExchangeRow { session: session(row.session), at: row.at.0, sent_at: row.sent_at.0, exchange }
 }
 
 pub(super) fn decode_exchange_row(row: storage::ExchangeRow) -> Result<ExchangeRow, Error> {
     let exchange = decode_exchange(row.exchange)?;
-    Ok(ExchangeRow { session: to_session(&row.session)?, at: Timestamp(row.at), exchange })
+    let (at, sent_at) = (Timestamp(row.at), Timestamp(row.sent_at));
+    Ok(ExchangeRow { session: to_session(&row.session)?, at, sent_at, exchange })
 }
 
 pub(super) fn encode_reply(reply: &Reply) -> storage::Reply {

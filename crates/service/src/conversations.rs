@@ -4,14 +4,16 @@ use std::collections::BTreeSet;
 
 use api::{
     ApiError, Result, Text,
-    conversations::{Conversation, ConversationPage, Exchange, ExchangePage, ExchangesQuery, PAGE_MAX},
+    conversations::{
+        Conversation, ConversationPage, Exchange, ExchangePage, ExchangesQuery, PAGE_MAX, UnfinishedTurn,
+    },
 };
 use consensus::Group;
 use futures_util::future::{try_join, try_join_all};
-use ids::ShardId;
+use ids::{Seq, SessionId, ShardId, Timestamp};
 use machine::{
     Command, ConversationRow, Durability, Key, Name, NameKind, Read, Row, conversation_lock, limits,
-    read_conversation, read_exchange,
+    open_turns, read_conversation, read_exchange,
 };
 use serde_json::Value;
 
@@ -26,6 +28,8 @@ use crate::{
 
 /// Number of exchanges that are fetched from another node together. Each may have two values of 256 KiB.
 const PREFETCHED_MAX: usize = 64;
+/// Number of turns in line that are listed, and of turns that wait for a person.
+const UNFINISHED_MAX: usize = 32;
 
 /// Reads, lists and deletes the tenants' conversations.
 #[derive(Debug)]
@@ -77,7 +81,17 @@ impl Conversations {
 
     /// A page of the exchanges of a conversation.
     pub async fn exchanges(&self, tenant: &str, name: &str, query: ExchangesQuery) -> Result<ExchangePage> {
-        let (group, row) = self.find(tenant, name).await?;
+        let group = self.locate(tenant, name).await?;
+        // Before the conversation, so that a turn which ends meanwhile is not missed in both.
+        let turns = {
+            let view = group.view();
+            let turns = open_turns(&view, tenant, name, UNFINISHED_MAX);
+            view.check().map_err(errors::storage)?;
+            turns
+        };
+        // A conversation has no row before its first answer.
+        let row = self.durable_row(group, tenant, name).await?;
+        let row = row.or_else(|| (!turns.is_empty()).then(ConversationRow::default));
         let (group, row) = (group.clone(), row.ok_or_else(|| not_found(name))?);
         // An exchange may have megabytes.
         let reading = read_page_in_turn(tenant, row.bytes, move || -> Result<Option<ExchangePage>> {
@@ -88,7 +102,7 @@ impl Conversations {
                     numbers.clone().for_each(|number| drop(read_exchange(rows, row.id, number)))
                 });
             }
-            let page = read_page(&view, &row, &query);
+            let page = read_page(&view, &row, &query, &turns);
             view.check().map_err(errors::storage)?;
             Ok(page)
         });
@@ -109,10 +123,19 @@ impl Conversations {
         Ok(())
     }
 
-    /// Reads the row of a conversation, and waits until that cannot be lost. Refuses one of another region.
     async fn find(&self, tenant: &str, name: &str) -> Result<(&Group, Option<ConversationRow>)> {
+        let group = self.locate(tenant, name).await?;
+        Ok((group, self.durable_row(group, tenant, name).await?))
+    }
+
+    /// The shard of a conversation. Refuses one of another region.
+    async fn locate(&self, tenant: &str, name: &str) -> Result<&Group> {
         check_name(name).map_err(ApiError::invalid)?;
-        let group = self.names.locate(&name_of(tenant, name)).await?;
+        self.names.locate(&name_of(tenant, name)).await
+    }
+
+    /// Reads the row of a conversation, and waits until that cannot be lost.
+    async fn durable_row(&self, group: &Group, tenant: &str, name: &str) -> Result<Option<ConversationRow>> {
         let row = {
             let view = group.latest();
             let row = read_conversation(&view, tenant, name);
@@ -124,7 +147,7 @@ impl Conversations {
         } else {
             self.shards.until_copied(group).await?;
         }
-        Ok((group, row))
+        Ok(row)
     }
 
     fn shard_of_conversation(&self, tenant: &str, name: &str) -> ShardId {
@@ -160,6 +183,7 @@ fn read_page(
     view: &impl Read,
     conversation: &ConversationRow,
     query: &ExchangesQuery,
+    turns: &[SessionId],
 ) -> Option<ExchangePage> {
     let text_bytes_max = if query.full { usize::MAX } else { TEXT_BYTES_MAX };
     let read = |stored: machine::Value| -> Option<Value> {
@@ -178,6 +202,7 @@ fn read_page(
             number,
             session: Text(row.session),
             at: Text(row.at),
+            sent_at: Some(Text(if row.sent_at == Timestamp(0) { row.at } else { row.sent_at })),
             prompt: text(question.get_mut("prompt")?.take())?,
             files: question.get_mut("files")?.take(),
             tools: question
@@ -189,5 +214,25 @@ fn read_page(
         });
         number += 1;
     }
-    Some(ExchangePage { exchanges, next: (number <= conversation.exchanges).then_some(number) })
+    let next = (number <= conversation.exchanges).then_some(number);
+    let unfinished = if next.is_none() { read_unfinished(view, turns, &exchanges) } else { Vec::new() };
+    Some(ExchangePage { exchanges, unfinished, next })
+}
+
+/// One that has ended a moment ago stays in the list unless the page has its exchange, or a client would miss it.
+fn read_unfinished(view: &impl Read, turns: &[SessionId], page: &[Exchange]) -> Vec<UnfinishedTurn> {
+    let read = |&id: &SessionId| {
+        let is_listed = page.iter().any(|exchange| exchange.session.0 == id);
+        let row = view.session(id).filter(|row| !(is_listed && row.status.is_ended()))?;
+        let stored = view.value(id, Seq(0)).filter(|stored| machine::value_len(stored) <= TEXT_BYTES_MAX);
+        let input = stored.and_then(|stored| serde_json::from_slice::<Value>(&view.content(&stored)?).ok());
+        Some(UnfinishedTurn {
+            session: Text(id),
+            sent_at: Text(row.created_at),
+            input: input.unwrap_or_default(),
+        })
+    };
+    let mut unfinished: Vec<UnfinishedTurn> = turns.iter().filter_map(read).collect();
+    unfinished.sort_by_key(|turn| turn.sent_at.0);
+    unfinished
 }

@@ -152,10 +152,15 @@ async fn a_later_message_withdraws_an_approval_and_the_history_keeps_tools_and_a
         json!([{"name": "refund", "description": "Pays.", "steps": steps}]);
     let body = json!({"workflow": workflow, "input": {"user": user, "text": "refund"}});
     let refund = api.post("/v1/sessions", &body).await.unwrap();
+    let history = async || api.get(&format!("/v1/conversations/{user}/exchanges")).await.unwrap();
+    let waiting = history().await["unfinished"][0].take();
+    assert_eq!((&waiting["session"], &waiting["input"]["text"]), (&refund["id"], &json!("refund")));
 
     assert_eq!(say(&api, &workflow, user, "cancel").await["output"], "The request is withdrawn.");
     let refund = until_ended(&api, refund["id"].as_str().unwrap()).await;
     assert!(refund["output"].as_str().is_some_and(|text| text.contains("has withdrawn")), "{refund}");
+    let page = history().await;
+    assert_eq!((&page["exchanges"][1]["sent_at"], &page["unfinished"]), (&waiting["sent_at"], &Value::Null));
     let seen = say(&api, &workflow, user, "look").await["output"].to_string();
     let places = ["called withdraw_approval", "was sent before the last 1", "called refund"]
         .map(|text| seen.find(text));

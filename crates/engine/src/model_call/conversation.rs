@@ -359,7 +359,12 @@ mod tests {
         for (number, &tokens) in (from..).zip(tokens) {
             let question = json!({"prompt": number.to_string(), "files": null}).to_string().into();
             let exchange = Exchange { question, answer: "\"a\"".into(), tokens };
-            let row = ExchangeRow { session: SessionId::default(), at: Timestamp(0), exchange };
+            let row = ExchangeRow {
+                session: SessionId::default(),
+                at: Timestamp(0),
+                sent_at: Timestamp(0),
+                exchange,
+            };
             tables.put(Key::Exchange(1, number), Row::Exchange(Box::new(row)));
         }
         let exchanges = from - 1 + tokens.len() as u64;

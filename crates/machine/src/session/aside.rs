@@ -87,21 +87,33 @@ fn own_approvals(
 
 /// Sessions that have given up a conversation: up to `limit` that wait for it again, and as many that do not yet.
 pub fn unfinished_turns(tables: &impl Read, tenant: &str, name: &str, limit: usize) -> Vec<SessionId> {
+    let mut turns = without_lock(tables, tenant, &conversation_lock(name), limit);
+    turns.retain(|id| tables.session(*id).is_some_and(|row| row.next_scope.0 > 0));
+    turns
+}
+
+/// The session that has a conversation, up to `limit` that wait for it, and as many that have given it up.
+pub fn open_turns(tables: &impl Read, tenant: &str, name: &str, limit: usize) -> Vec<SessionId> {
     let lock = conversation_lock(name);
-    let place = |at| Key::LockPlace(tenant.into(), lock.clone(), at, SessionId::default());
+    let holder = match tables.get(&Key::Lock(tenant.into(), lock.clone())) {
+        Some(Row::Lock(row)) if row.holders > 0 => Some(row.holder),
+        _ => None,
+    };
+    holder.into_iter().chain(without_lock(tables, tenant, &lock, limit)).collect()
+}
+
+fn without_lock(tables: &impl Read, tenant: &str, lock: &str, limit: usize) -> Vec<SessionId> {
+    let place = |at| Key::LockPlace(tenant.into(), lock.into(), at, SessionId::default());
     let end = Key::LockPlace(tenant.into(), format!("{lock}\0"), Timestamp(0), SessionId::default());
-    let mut places = match tables.get(&Key::Lock(tenant.into(), lock.clone())) {
+    let mut places = match tables.get(&Key::Lock(tenant.into(), lock.into())) {
         Some(Row::Lock(row)) if row.waiting > 0 => {
             tables.scan(&place(row.first), &place(QueuedRow::ASIDE), limit)
         }
         _ => Vec::new(),
     };
     places.extend(tables.scan(&place(QueuedRow::ASIDE), &end, limit));
-    let begun = places.into_iter().filter_map(|(key, _)| {
-        let Key::LockPlace(.., id) = key else { return None };
-        (tables.session(id)?.next_scope.0 > 0).then_some(id)
-    });
-    begun.collect()
+    let session = |(key, _): (Key, Row)| if let Key::LockPlace(.., id) = key { Some(id) } else { None };
+    places.into_iter().filter_map(session).collect()
 }
 
 impl<T: Tables> Update<'_, T> {

@@ -299,6 +299,7 @@ fn a_turn_that_waits_for_a_person_lets_others_pass_and_then_goes_first() {
     }
     shard.ask();
     assert_eq!((shard.working(), shard.unfinished()), (vec![session(2)], vec![session(1)]));
+    assert_eq!(machine::open_turns(&shard.tables, "t", "c", 9), [2, 3, 1].map(session));
     shard.withdraw(1, 2).unwrap();
     assert_eq!((shard.working(), shard.unfinished()), (vec![session(2)], vec![session(1)]));
     for next in [vec![session(1)], vec![session(3)], vec![]] {
@@ -307,6 +308,8 @@ fn a_turn_that_waits_for_a_person_lets_others_pass_and_then_goes_first() {
     }
     let authors = [1, 2, 3].map(|number| read_exchange(&shard.tables, 1, number).unwrap().session);
     assert_eq!(authors, [2, 1, 3].map(session));
+    let sent = [2, 1, 3].map(|number| read_exchange(&shard.tables, 1, number).unwrap().sent_at);
+    assert!(sent.is_sorted_by(|one, next| one < next), "{sent:?}");
 
     // Canceled while it is aside, and while it is in line again.
     for (unique, is_in_line) in [(10, false), (20, true)] {

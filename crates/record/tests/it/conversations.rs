@@ -44,7 +44,7 @@ pub(crate) fn rows(session: SessionId) -> [(Key, Row); 3] {
         expires_at: Timestamp(615),
         durability: Durability::Geo,
     };
-    let exchange = ExchangeRow { session, at: Timestamp(616), exchange: exchange() };
+    let exchange = ExchangeRow { session, at: Timestamp(616), sent_at: Timestamp(0), exchange: exchange() };
     [
         (Key::Conversation("t".into(), "c".into()), Row::Conversation(Box::new(conversation))),
         (Key::Exchange(609, 1), Row::Exchange(Box::new(exchange))),
