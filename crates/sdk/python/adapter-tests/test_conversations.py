@@ -5,13 +5,18 @@ import json
 from dataclasses import dataclass
 
 import agents
+import pydantic_ai
 import pytest
 from kit import FRAMEWORKS, LIMIT, desk, lookup, new_name, questions, refund, script
+from pydantic_ai.models.fallback import FallbackModel
+from pydantic_ai.models.function import FunctionModel
 from vendor import MODEL
 
 from orchestra import Worker, current_task, wire
 from orchestra.adapters.openai_agents import OrchestraRunner
+from orchestra.adapters.pydantic_ai import OrchestraDurability
 from orchestra.offline import Run
+from orchestra.testing import Chat, run_handler
 
 WAITING = {"id": "approval", "session": "s", "input": "Refund it.", "prompt": "May I?", "value": 1}
 
@@ -100,6 +105,27 @@ def test_a_private_run_takes_no_turn(framework, requests):
 
     _, ending = turn(handle, exchanges=[{"question": {"prompt": "Secret."}, "answer": "Noted."}])
     assert "Secret." not in json.dumps(requests) and "messages" not in ending
+
+
+def test_pydantic_ai_streams_in_a_turn_if_its_model_can():
+    def plain(*_):
+        return pydantic_ai.ModelResponse([pydantic_ai.TextPart("plain")])
+
+    async def streamed(*_):
+        yield "streamed"
+
+    def way(model, conversation, **options):
+        agent = pydantic_ai.Agent(model, name="desk", capabilities=[OrchestraDurability(**options)])
+
+        async def handle(_):
+            return (await agent.run("Hi.")).output
+
+        return run_handler(handle, conversation=conversation).output
+
+    both = FunctionModel(plain, stream_function=streamed)
+    assert [way(both, Chat()), way(both, None, stream=True)] == ["streamed"] * 2
+    assert [way(both, None), way(both, Chat(), stream=False)] == ["plain"] * 2
+    assert [way(FunctionModel(plain), Chat()), way(FallbackModel(both, both), Chat())] == ["plain"] * 2
 
 
 @dataclass

@@ -10,6 +10,9 @@ from typing import Any
 from pydantic_ai import AgentRunResult, FunctionToolset, RunContext, Tool, messages
 from pydantic_ai.direct import model_request
 from pydantic_ai.models import Model
+from pydantic_ai.models.fallback import FallbackModel
+from pydantic_ai.models.function import FunctionModel
+from pydantic_ai.models.wrapper import WrapperModel
 from pydantic_ai.tools import ToolDefinition
 
 from ..conversation import AgentRun, Conversation
@@ -32,6 +35,7 @@ class Turn:
 
         conversation._summarize = _turns.summarizer(task, ask)
         self._conversation = conversation
+        self.may_stream = _may_stream(ctx.model)
         earlier = () if ctx.messages else conversation._messages(_FORMAT, _load)
         self._history = [_from_chat(one) if isinstance(one, dict) else one for one in earlier]
 
@@ -54,6 +58,17 @@ def withdrawal() -> FunctionToolset[Any]:
         return definition if current.get() is not None else None
 
     return FunctionToolset([Tool(_turns.withdraw_approval, takes_ctx=False, prepare=prepare)])
+
+
+def _may_stream(model: object) -> bool:
+    """Whether a streamed request does all that a plain one does. A stream that has begun has no fallback."""
+    if isinstance(model, WrapperModel):
+        return _may_stream(model.wrapped)
+    if isinstance(model, FunctionModel):
+        return model.stream_function is not None
+    if not isinstance(model, Model) or isinstance(model, FallbackModel):
+        return False
+    return type(model).request_stream is not Model.request_stream
 
 
 def _load(stored: Any) -> list[messages.ModelMessage]:

@@ -67,6 +67,9 @@ class OrchestraDurability(durable_exec.BaseDurabilityCapability[AgentDepsT]):
 
     A call that nobody has decided on within `approval_timeout` is rejected. Only people with the access role
     `approval_by` may decide.
+
+    With `stream`, `agent.run` also writes word by word to the session's stream. By default it does so in a turn of a
+    conversation, unless its model cannot stream or has fallbacks.
     """
 
     engine_spec = durable_exec.DurabilityEngineSpec(
@@ -92,13 +95,22 @@ class OrchestraDurability(durable_exec.BaseDurabilityCapability[AgentDepsT]):
         name: str | None = None,
         approval_timeout: Duration | None = None,
         approval_by: str | None = None,
+        stream: bool | None = None,
     ) -> None:
         super().__init__(models=models, event_stream_handler=event_stream_handler, name=name)
         self._terms = _approvals.Terms(approval_timeout, by=approval_by)
+        self._stream = stream
 
     @property
     def in_durable_context(self) -> bool:
         return current_task() is not None
+
+    @property
+    def has_wrap_run_event_stream(self) -> bool:
+        """Pydantic AI streams only if somebody listens."""
+        turn = _pydantic_turns.current.get()
+        is_wanted = (turn is not None and turn.may_stream) if self._stream is None else self._stream
+        return super().has_wrap_run_event_stream or (is_wanted and self.in_durable_context)
 
     @property
     def _registered_models(self) -> dict[str, Model]:
