@@ -12,7 +12,7 @@ const EXAMPLE = join(import.meta.dirname, '../../../docs/examples/support-chat')
 const VENDOR = join(import.meta.dirname, '../../sdk/python/adapter-tests/vendor.py');
 // The framework imports much in its first call, which blocks a worker for long on a busy machine.
 const CONFIG = 'worker_lease_ms = 120000\n';
-const [WAITS, FAILED] = [/has to approve/, /could not finish/];
+const [WAITS, SPENT] = [/has to approve/, /used up/];
 
 const directory = await mkdtemp(join(tmpdir(), 'orchestra-chat-'));
 const [http, grpc, peer, vendorPort] = await Promise.all(Array.from({ length: 4 }, freePort));
@@ -149,20 +149,20 @@ async function refundsAroundADeploy(page) {
 async function aBudgetForEachCustomer(ann) {
   // Less than one call of the vendor.
   const bob = await open('bob', '--tokens', '1000');
-  await answerTo(bob, await say(bob, saying('First.')), { answer: /First/, note: /^$|could not finish/ });
-  assert.equal(await answerTo(bob, await say(bob, saying('Second.')), { note: FAILED }), '');
-  assert.equal((await turns(bob)).length, 2);
+  assert.equal(await answerTo(bob, await say(bob, saying('First.'))), 'First.');
+  assert.equal(await answerTo(bob, await say(bob, saying('Second.')), { note: SPENT }), '');
+  await bob.reload();
+  assert.equal(await answerTo(bob, saying('First.')), 'First.');
   assert.equal(await answerTo(ann, await say(ann, saying('Last.'))), 'Last.');
   const { keys } = await call('GET', '/v1/budget-keys');
   assert.deepEqual(Object.fromEntries(keys.map(({ key, exceeded }) => [key, exceeded])), { ann: false, bob: true });
 }
 
-async function eachMessageOnce(page) {
-  const sorted = async () => (await turns(page)).map((turn) => JSON.stringify(turn)).sort();
-  const shown = await sorted();
+async function eachMessageOnceAndInOrder(page) {
+  const shown = await turns(page);
   await page.reload();
   await answerTo(page, saying('Last.'));
-  assert.deepEqual(await sorted(), shown);
+  assert.deepEqual(await turns(page), shown);
   assert.deepEqual([shown.length, (await call('GET', '/v1/conversations/ann')).exchanges], [9, 9]);
 }
 
@@ -178,7 +178,7 @@ try {
   await aWithdrawnRefund(page);
   await refundsAroundADeploy(page);
   await aBudgetForEachCustomer(page);
-  await eachMessageOnce(page);
+  await eachMessageOnceAndInOrder(page);
   assert.deepEqual(problems, []);
   console.log('chat: passed');
 } catch (error) {

@@ -3,7 +3,6 @@
 import asyncio
 import os
 import sys
-from collections.abc import AsyncIterable
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -55,15 +54,9 @@ agent = Agent(
 )
 
 
-async def ignore(_: RunContext[str], events: AsyncIterable[object]) -> None:
-    """Pydantic AI streams only if somebody listens. The adapter then passes each word to the session's stream."""
-    async for _event in events:
-        pass
-
-
 async def answer(task: Task) -> str:
     message = task.input_as(Message)
-    result = await agent.run(message.text, deps=message.customer, event_stream_handler=ignore)
+    result = await agent.run(message.text, deps=message.customer)
     return str(result.output)
 
 

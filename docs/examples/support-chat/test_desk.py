@@ -21,8 +21,8 @@ def offline(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
         yield
 
 
-def say(text: str, customer: str = "ann", **script: Any) -> HandlerRun:
-    return run_handler(desk.answer, {"customer": customer, "text": text}, **script)
+def say(text: str, customer: str = "ann", chat: Chat | None = None, **script: Any) -> HandlerRun:
+    return run_handler(desk.answer, {"customer": customer, "text": text}, conversation=chat or Chat(), **script)
 
 
 def refunds() -> list[str]:
@@ -51,8 +51,8 @@ def test_nobody_gets_the_refund_of_another_customer() -> None:
 
 def test_a_further_message_withdraws_a_refund() -> None:
     chat = Chat()
-    assert say(COMPLAINT, conversation=chat).waiting
-    assert say("Cancel that.", conversation=chat).output == "The request is withdrawn."
+    assert say(COMPLAINT, chat=chat).waiting
+    assert say("Cancel that.", chat=chat).output == "The request is withdrawn."
     assert [approval.value["order"] for approval in chat.withdrawn] == ["1002"]
     assert chat.history == [("Cancel that.", "The request is withdrawn.")]
     assert refunds() == []

@@ -33,30 +33,30 @@ async function call(path, { headers, signal = AbortSignal.timeout(SILENCE_MS), .
   return response;
 }
 
-/** The name of the conversation, and its finished exchanges. */
+/** The exchanges and the unfinished turns of the conversation, in the order of their messages. */
 export async function history() {
-  const exchanges = [];
+  const turns = [];
   try {
     for (let from = 1; from; ) {
       const page = await retry(async () => (await call(`/v1/conversations/{name}/exchanges?from=${from}`)).json());
-      exchanges.push(...page.exchanges);
+      turns.push(...page.exchanges, ...(page.unfinished ?? []));
       from = page.next;
     }
   } catch (error) {
-    // A conversation begins with its first answer.
+    // A conversation begins with its first message.
     if (error.message !== "not_found") throw error;
   }
-  return { name: access.conversation, exchanges };
+  return turns.sort((one, other) => Date.parse(one.sent_at) - Date.parse(other.sent_at));
 }
 
-/** Returns the session that answers a message. A key starts only one, however often it is sent. */
-export function send(key, text) {
-  const headers = { "content-type": "application/json", "idempotency-key": key };
+/** Returns the session that answers a message. Its key starts only one, however often it is sent. */
+export function send(text) {
+  const headers = { "content-type": "application/json", "idempotency-key": crypto.randomUUID() };
   const request = { method: "POST", headers, body: JSON.stringify({ input: { text } }) };
   return retry(async () => (await (await call("/v1/conversations/{name}/messages", request)).json()).id);
 }
 
-/** Calls `show` once for each item of a session's stream, and returns the status with which that has ended. */
+/** Calls `show` once for each item of a session's stream, and returns the item `ended`. */
 export function follow(session, show) {
   let last = "";
   // An `EventSource` cannot send a token.
@@ -78,7 +78,7 @@ export function follow(session, show) {
         const field = (name) => event.match(`(?:^|\n)${name}: ?([^\n]*)`)?.[1];
         if (!field("data")) continue;
         const item = JSON.parse(field("data"));
-        if (item.type === "ended") return item.status;
+        if (item.type === "ended") return item;
         last = field("id");
         show(item);
       }

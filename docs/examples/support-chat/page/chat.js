@@ -3,14 +3,7 @@
 import { follow, history, send } from "./api.js";
 
 const form = document.querySelector("form");
-const { name, exchanges } = await history();
-const answered = new Set(exchanges.map(({ session }) => session));
 let sending = Promise.resolve();
-
-// The history has only finished exchanges, so the browser keeps the other messages, by their keys.
-const unfinished = () => JSON.parse(localStorage.getItem(`chat/${name}`)) ?? {};
-const keep = (key, message) =>
-  localStorage.setItem(`chat/${name}`, JSON.stringify({ ...unfinished(), [key]: message }));
 
 function addTurn(text) {
   const turn = document.querySelector("template").content.firstElementChild.cloneNode(true);
@@ -52,33 +45,31 @@ function viewOf(turn) {
   };
 }
 
-async function ask(key, { text, session }) {
+/** Shows a turn while its session, which may be a promise, answers it. */
+async function watch(text, session) {
   const turn = addTurn(text);
   setNote(turn, "One moment…");
-  let status;
   try {
-    if (!session) {
-      keep(key, { text });
-      // One at a time, or "cancel that" could overtake its request.
-      const start = () => send(key, text);
-      sending = sending.then(start, start);
-      session = await sending;
-      keep(key, { text, session });
-    }
-    if (answered.has(session)) turn.remove();
-    else status = await follow(session, viewOf(turn));
+    const { status, reason } = await follow(await session, viewOf(turn));
+    if (status === "completed") return setNote(turn, "");
+    if (reason?.startsWith("limit_key_")) return setNote(turn, "You have used up this month's chat. Please call us.");
   } catch (refusal) {
     console.error(refusal);
   }
-  setNote(turn, status === "completed" ? "" : "We could not finish this here. Please call us.");
-  keep(key, undefined);
+  setNote(turn, "We could not finish this here. Please call us.");
 }
 
-for (const { prompt, answer } of exchanges) addParagraph(addTurn(prompt)).append(answer);
-for (const [key, message] of Object.entries(unfinished())) ask(key, message);
+for (const { prompt, answer, input, session } of await history()) {
+  if (answer === undefined) watch(input?.text, session);
+  else addParagraph(addTurn(prompt)).append(answer);
+}
 form.addEventListener("submit", (event) => {
   event.preventDefault();
-  ask(crypto.randomUUID(), { text: form.elements.message.value });
+  const text = form.elements.message.value;
+  // One at a time, or "cancel that" could overtake its request.
+  const start = () => send(text);
+  sending = sending.then(start, start);
+  watch(text, sending);
   form.reset();
   document.querySelector(".scroller").scrollTop = 0;
 });
