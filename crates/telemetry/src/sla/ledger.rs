@@ -3,7 +3,9 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     ops::Range,
+    panic::resume_unwind,
     sync::Arc,
+    thread,
 };
 
 use api::{ApiError, error};
@@ -24,6 +26,9 @@ use super::{
     ticks::{is_known, known_head},
     unsent::missing_cells,
 };
+
+/// The figures of each of these are in memory until they are added up.
+const SHARDS_AT_ONCE: usize = 12;
 
 /// The ledger of the cluster, as of one request.
 #[derive(Debug)]
@@ -172,17 +177,15 @@ impl Ledger<'_> {
     ) -> api::Result<Vec<(CallCursor, BilledCall)>> {
         let (tenant, after) = (tenant.map(str::to_owned), after.cloned());
         self.read(move |sources| {
-            let mut calls = Vec::new();
-            for group in &sources.groups {
+            let read = |group: &Group| -> api::Result<_> {
                 let view = group.view();
-                calls.extend(ledger::read_calls(
-                    &view,
-                    period.clone(),
-                    tenant.as_deref(),
-                    after.as_ref(),
-                    limit,
-                ));
-                check(group, &view)?;
+                let calls =
+                    ledger::read_calls(&view, period.clone(), tenant.as_deref(), after.as_ref(), limit);
+                check(group, &view).map(|()| calls)
+            };
+            let mut calls = Vec::new();
+            for of_shard in read_together(&sources.groups, read) {
+                calls.extend(of_shard?);
                 calls.sort_by(|(one, _), (other, _)| one.cmp(other));
                 calls.truncate(limit);
             }
@@ -204,28 +207,49 @@ impl Ledger<'_> {
 impl Sources {
     fn measure(&self, plan: &Plan, tenant: Option<&str>) -> api::Result<Measured> {
         let (mut measured, mut all_ticks) = (Measured::new(tenant), Vec::new());
-        for group in &self.groups {
-            // The distance between the shard's clock and `now` says nothing about its ticks.
-            let ticked_at = self.stalls.get(&group.shard()).copied().unwrap_or(self.now);
-            if self.unreachable.contains(&group.shard()) {
-                // Its summary still shows that it is down.
-                all_ticks.extend(known_head(group).map(|head| Ticks {
-                    since: head.since,
-                    ticked_at,
-                    tick_ms: head.tick_ms,
-                    outages: Vec::new(),
-                }));
-                continue;
-            }
-            let view = group.view();
-            all_ticks.extend(measured.read_shard(&view, plan).map(|ticks| Ticks { ticked_at, ..ticks }));
-            if group.shard() == FIRST_SHARD {
-                self.add_cluster_figures(&mut measured, &view, plan, tenant)?;
-            }
-            check(group, &view)?;
+        let (here, elsewhere): (Vec<Group>, Vec<Group>) =
+            self.groups.iter().cloned().partition(|group| group.is_hosted() || group.shard() == FIRST_SHARD);
+        for group in &here {
+            all_ticks.extend(self.add_shard(&mut measured, group, plan, tenant)?);
+        }
+        let read = |group: &Group| {
+            let mut part = Measured::new(tenant);
+            self.add_shard(&mut part, group, plan, tenant).map(|ticks| (part, ticks))
+        };
+        for read in read_together(&elsewhere, read) {
+            let (part, ticks) = read?;
+            measured.add_region(&part);
+            all_ticks.extend(ticks);
         }
         measured.add_uptime(plan, &all_ticks, &self.maintenance, self.now);
         Ok(measured)
+    }
+
+    /// Adds the cells of a shard, and returns its ticks.
+    fn add_shard(
+        &self,
+        measured: &mut Measured,
+        group: &Group,
+        plan: &Plan,
+        tenant: Option<&str>,
+    ) -> api::Result<Option<Ticks>> {
+        // The distance between the shard's clock and `now` says nothing about its ticks.
+        let ticked_at = self.stalls.get(&group.shard()).copied().unwrap_or(self.now);
+        if self.unreachable.contains(&group.shard()) {
+            // Its summary still shows that it is down.
+            return Ok(known_head(group).map(|head| Ticks {
+                since: head.since,
+                ticked_at,
+                tick_ms: head.tick_ms,
+                outages: Vec::new(),
+            }));
+        }
+        let view = group.view();
+        let ticks = measured.read_shard(&view, plan).map(|ticks| Ticks { ticked_at, ..ticks });
+        if group.shard() == FIRST_SHARD {
+            self.add_cluster_figures(measured, &view, plan, tenant)?;
+        }
+        check(group, &view).map(|()| ticks)
     }
 
     /// Adds what the nodes hold and a view of shard 0 lacks, and the takeovers.
@@ -257,6 +281,25 @@ impl Sources {
             .collect();
         Ok(())
     }
+}
+
+/// Reads shards in their order. Those without a replica here take two round trips for each slot, so several of them
+/// are read at once.
+fn read_together<T: Send>(groups: &[Group], read: impl Fn(&Group) -> T + Sync) -> impl Iterator<Item = T> {
+    groups.chunks(SHARDS_AT_ONCE).flat_map(move |groups| {
+        thread::scope(|scope| {
+            let read = &read;
+            let threads: Vec<_> = groups
+                .iter()
+                .map(|group| (!group.is_hosted()).then(|| scope.spawn(move || read(group))))
+                .collect();
+            let results = groups.iter().zip(threads).map(|(group, thread)| match thread {
+                Some(thread) => thread.join().unwrap_or_else(|panic| resume_unwind(panic)),
+                None => read(group),
+            });
+            results.collect::<Vec<_>>()
+        })
+    })
 }
 
 /// Reports a read that has failed, which would otherwise pass for an empty ledger.
