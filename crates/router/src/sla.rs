@@ -51,7 +51,7 @@ impl Collected {
     /// The sum of all regions.
     pub(crate) fn total(&self) -> Measured {
         let mut total = Measured::default();
-        self.regions.iter().for_each(|region| total.add_region(&region.export.measured));
+        self.regions.iter().for_each(|region| total.merge(&region.export.measured));
         total
     }
 
@@ -141,7 +141,7 @@ impl Collected {
         }
         for Answer { name, report, nodes_missing, .. } in self.regions {
             let Some(report) = report else { continue };
-            merged.health.add_region(&name, report.health);
+            merged.health.merge(&name, report.health);
             merged.series.extend(report.series);
             merged.regions.push(RegionLevels { region: name, objectives: report.objectives, nodes_missing });
         }

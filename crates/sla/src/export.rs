@@ -159,7 +159,7 @@ mod tests {
 
     fn total(exports: &[Vec<u8>]) -> Measured {
         let mut total = Measured::default();
-        exports.iter().for_each(|export| total.add_region(&Export::decode(export).unwrap().measured));
+        exports.iter().for_each(|export| total.merge(&Export::decode(export).unwrap().measured));
         total
     }
 

@@ -128,7 +128,7 @@ impl Verdict {
     }
 
     /// Adds the verdict of a region. Its users suffer no less because other regions are busier.
-    pub fn add_region(&mut self, region: &str, verdict: Self) {
+    pub fn merge(&mut self, region: &str, verdict: Self) {
         self.completed += verdict.completed;
         self.failed += verdict.failed;
         for reason in verdict.reasons {

@@ -103,19 +103,19 @@ impl Measured {
         self.is_uptime_in_seconds = true;
     }
 
-    /// Adds what another region has measured, except for its outages. Uptime is thereby weighted by time.
-    pub fn add_region(&mut self, region: &Self) {
-        for (&(_, _, span, slot), cells) in region.slots.iter().filter(|(key, _)| key.1 == Detail::Full) {
+    /// Adds the figures of another shard or region, except for its outages. Uptime is thereby weighted by time.
+    pub fn merge(&mut self, other: &Self) {
+        for (&(_, _, span, slot), cells) in other.slots.iter().filter(|(key, _)| key.1 == Detail::Full) {
             for (id, counts) in cells {
-                self.insert(span, slot, region.series[*id].0.as_ref(), counts);
+                self.insert(span, slot, other.series[*id].0.as_ref(), counts);
             }
         }
-        if let Some(since) = region.records_since {
+        if let Some(since) = other.records_since {
             self.note_record(since);
         }
-        self.declare(&region.labels);
-        self.takeovers.extend(&region.takeovers);
-        self.is_uptime_in_seconds |= region.is_uptime_in_seconds;
+        self.declare(&other.labels);
+        self.takeovers.extend(&other.takeovers);
+        self.is_uptime_in_seconds |= other.is_uptime_in_seconds;
     }
 
     /// Removes the slots that the ledger would no longer keep.

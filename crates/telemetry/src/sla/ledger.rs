@@ -218,7 +218,7 @@ impl Sources {
         };
         for read in read_together(&elsewhere, read) {
             let (part, ticks) = read?;
-            measured.add_region(&part);
+            measured.merge(&part);
             all_ticks.extend(ticks);
         }
         measured.add_uptime(plan, &all_ticks, &self.maintenance, self.now);
