@@ -77,7 +77,7 @@ mod tests {
             silent_ms: 0,
         };
         let queue = QueueEntry { tenant: "t".into(), queue: "q".into(), waiting, running, stranded: None };
-        Listing { workers: capacities.iter().map(worker).collect(), queues: vec![queue] }
+        Listing { workers: capacities.iter().map(worker).collect(), queues: vec![queue], shards: None }
     }
 
     #[test]

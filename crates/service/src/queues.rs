@@ -7,19 +7,23 @@ use std::{
 };
 
 use api::{
-    ApiError, Result,
+    ApiError, Result, error,
     paging::Paging,
     queues::{Queue, QueueList, SetQueueRequest, Worker, WorkerList},
 };
 use consensus::Group;
 use ids::{SessionId, ShardId};
 use machine::{Command, Key, NodeKind, QueueLimit, Read, limits::NAME_BYTES_MAX};
-use workers::{QueueKey, STRANDED_MAX, TaskId, WorkerEntry, Workers};
+use tokio::time::{Instant, sleep};
+use workers::{Listing, QueueKey, STRANDED_MAX, TaskId, WorkerEntry, Workers};
 
 use crate::{demand, errors, shards::Shards, world};
 
 /// How long a scrape waits for the queues of other nodes. A silent node must not cost the others their metrics.
 const DEMAND_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long a list of queues waits for the leaders of all shards, and the pause between two looks.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
+const LEADER_POLL: Duration = Duration::from_millis(100);
 
 /// The queue of each task that is the tenant's, and whether its step has been dispatched again since.
 fn queues_of(group: &Group, tenant: &str, tasks: &[TaskId]) -> Result<Vec<Option<(String, bool)>>> {
@@ -123,11 +127,11 @@ impl Queues {
     ///
     /// # Errors
     ///
-    /// The limits cannot be read.
+    /// The limits cannot be read, or a shard has no leader although all nodes respond.
     pub async fn list(&self, tenant: &str, paging: &Paging, after: Option<SessionId>) -> Result<QueueList> {
         let mut queues: BTreeMap<String, Queue> = BTreeMap::new();
-        let (listings, nodes_missing) = self.workers.list(after).await;
-        for (_, listing) in listings {
+        let (listings, nodes_missing) = self.listings(after).await?;
+        for listing in listings {
             for entry in listing.queues.into_iter().filter(|entry| entry.tenant == tenant) {
                 let queue = queues.entry(entry.queue).or_default();
                 queue.waiting += entry.waiting;
@@ -156,6 +160,31 @@ impl Queues {
         let (queues, next_cursor) =
             paging.select(queues.into_iter().map(|(name, queue)| Queue { queue: name, ..queue }));
         Ok(QueueList { queues, next_cursor, nodes_missing, missing_regions: Vec::new() })
+    }
+
+    /// What the nodes list, and the numbers of the silent ones. Without any of those, the list has to be whole, so this
+    /// waits for shards that are between two leaders.
+    async fn listings(&self, after: Option<SessionId>) -> Result<(Vec<Listing>, Vec<u64>)> {
+        let deadline = Instant::now() + LEADER_TIMEOUT;
+        loop {
+            let (listings, nodes_missing) = self.workers.list(after).await;
+            let listings: Vec<Listing> = listings.into_iter().map(|(_, listing)| listing).collect();
+            let is_listed = |shard: ShardId| {
+                listings
+                    .iter()
+                    .any(|listing| listing.shards.as_ref().is_none_or(|led| led.contains(&shard.0)))
+            };
+            let owned = self.shards.node().groups().values().filter(|group| group.is_owned());
+            let unlisted = owned.map(Group::shard).find(|shard| !is_listed(*shard));
+            let Some(shard) = unlisted.filter(|_| nodes_missing.is_empty()) else {
+                return Ok((listings, nodes_missing));
+            };
+            if Instant::now() >= deadline {
+                let detail = format!("no leader has loaded the tasks of shard {shard}; retry the request");
+                return Err(ApiError::new(error::UNAVAILABLE, detail));
+            }
+            sleep(LEADER_POLL).await;
+        }
     }
 
     /// How many workers each queue of every tenant needs in the whole cluster. Empty if the limits cannot be read.

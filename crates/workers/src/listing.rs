@@ -14,6 +14,8 @@ pub struct Listing {
     pub workers: Vec<WorkerEntry>,
     /// The queues with tasks in the shards that the node leads.
     pub queues: Vec<QueueEntry>,
+    /// Those shards. A node of release 0.4 does not say.
+    pub shards: Option<BTreeSet<u16>>,
 }
 
 /// A connected worker.

@@ -200,7 +200,9 @@ impl Workers {
     }
 
     fn listing(&self, after: Option<SessionId>) -> answer::Body {
-        let listing = Listing { workers: self.pool.list(), queues: self.matching.list(after) };
+        // First, so that the queues have the tasks of each of them.
+        let shards = Some(self.matching.led_shards());
+        let listing = Listing { workers: self.pool.list(), queues: self.matching.list(after), shards };
         answer::Body::List(serde_json::to_vec(&listing).unwrap_or_default().into())
     }
 

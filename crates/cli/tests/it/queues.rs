@@ -112,6 +112,23 @@ async fn a_task_that_no_worker_serves_is_reported_and_kept() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_first_list_after_a_restart_has_every_stranded_task() {
+    let temp = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(temp.path(), 2, "[node]\nshards = 8\n").await.unwrap();
+    let (api, mut ids) = (Api::new(&cluster.url(0)).unwrap(), Vec::new());
+    for _ in 0..20 {
+        let started = api.post("/v1/sessions", &json!({"queue": "q"})).await.unwrap();
+        ids.push(started["id"].as_str().unwrap().to_owned());
+    }
+    ids.sort_unstable();
+    (0..2).for_each(|node| cluster.kill(node).unwrap());
+    (0..2).for_each(|node| cluster.spawn(node).unwrap());
+    let whole = async || api.get("/v1/queues").await.ok().filter(|list| list["nodes_missing"][0].is_null());
+    let queue = wait_until("a list from both nodes", TIMEOUT, whole).await.unwrap()["queues"][0].clone();
+    assert_eq!((&queue["waiting"], &queue["stranded"]), (&json!(20), &json!(ids)));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn lists_show_the_progress_of_running_tasks() {
     let node = Fixture::start("").await;
     let id = node.start_inline(&one_task(), &json!(7)).await;

@@ -8,23 +8,22 @@ use super::{Matching, NodeSlots, Queue, State};
 use crate::{QueueEntry, QueueKey, Running, STRANDED_MAX};
 
 impl Queue {
-    /// Whether tasks wait in it, and no worker serves it.
-    fn is_stranded(&self) -> bool {
-        !self.entries.is_empty() && !self.nodes.values().any(|slots| slots.capacity > 0 || slots.limited)
+    fn has_worker(&self) -> bool {
+        self.nodes.values().any(|slots| slots.capacity > 0 || slots.limited)
     }
+}
 
-    /// The first of the sessions that wait in it, by their ids.
-    fn waiting_sessions(&self, after: Option<SessionId>) -> BTreeSet<String> {
-        let mut sessions = BTreeSet::new();
-        for (session, _) in self.entries.steps().filter(|(session, _)| Some(*session) > after) {
-            if sessions.len() < STRANDED_MAX {
-                sessions.insert(session);
-            } else if sessions.last().is_some_and(|last| session < *last) && sessions.insert(session) {
-                sessions.pop_last();
-            }
+/// The first of some sessions after one, by their ids.
+fn first_sessions(all: impl Iterator<Item = SessionId>, after: Option<SessionId>) -> BTreeSet<String> {
+    let mut sessions = BTreeSet::new();
+    for session in all.filter(|session| Some(*session) > after) {
+        if sessions.len() < STRANDED_MAX {
+            sessions.insert(session);
+        } else if sessions.last().is_some_and(|last| session < *last) && sessions.insert(session) {
+            sessions.pop_last();
         }
-        sessions.iter().map(SessionId::to_string).collect()
     }
+    sessions.iter().map(SessionId::to_string).collect()
 }
 
 impl State {
@@ -85,35 +84,41 @@ impl Matching {
 
     pub(crate) fn stranded(&self) -> usize {
         let state = self.state.lock();
-        state.queues.values().filter(|queue| queue.is_stranded()).map(|queue| queue.entries.len()).sum()
+        state.queues.values().filter(|queue| !queue.has_worker()).map(|queue| queue.entries.len()).sum()
     }
 
     /// The queues of this leader, with the stranded sessions that follow `after`.
     pub(crate) fn list(&self, after: Option<SessionId>) -> Vec<QueueEntry> {
         let state = self.state.lock();
-        let entry = |key: &QueueKey| QueueEntry {
-            tenant: key.tenant.clone(),
-            queue: key.queue.clone(),
-            waiting: 0,
-            running: 0,
-            stranded: None,
-        };
         let used = state
             .queues
             .iter()
             .filter(|(_, queue)| !queue.entries.is_empty() || queue.leases > queue.released);
-        let shown = used.map(|(key, queue)| {
-            let (waiting, running) =
-                (queue.entries.len() as u64, queue.leases.saturating_sub(queue.released).into());
-            let stranded = queue.is_stranded().then(|| queue.waiting_sessions(after));
-            (&**key, QueueEntry { waiting, running, stranded, ..entry(key) })
-        });
-        let mut queues: BTreeMap<&QueueKey, QueueEntry> = shown.collect();
+        let mut unclaimed: BTreeMap<&QueueKey, Vec<SessionId>> =
+            used.map(|(key, _)| (&**key, Vec::new())).collect();
         // Without these, a new leader would show empty queues, and autoscalers would stop the workers.
         for task in state.unclaimed.values().filter(|task| !task.queue.queue.is_empty()) {
-            queues.entry(&task.queue).or_insert_with(|| entry(&task.queue)).waiting += 1;
+            unclaimed.entry(&task.queue).or_default().push(task.work.session);
         }
-        queues.into_values().collect()
+        let unused = Queue::default();
+        let entry = |(key, unclaimed): (&QueueKey, Vec<SessionId>)| {
+            let queue = state.queues.get(key).unwrap_or(&unused);
+            let waiting = (queue.entries.len() + unclaimed.len()) as u64;
+            let sessions = queue.entries.steps().map(|(session, _)| session).chain(unclaimed);
+            QueueEntry {
+                tenant: key.tenant.clone(),
+                queue: key.queue.clone(),
+                waiting,
+                running: queue.leases.saturating_sub(queue.released).into(),
+                stranded: (waiting > 0 && !queue.has_worker()).then(|| first_sessions(sessions, after)),
+            }
+        };
+        unclaimed.into_iter().map(entry).collect()
+    }
+
+    /// The shards whose tasks this leader has loaded.
+    pub(crate) fn led_shards(&self) -> BTreeSet<u16> {
+        self.state.lock().engines.keys().map(|shard| shard.0).collect()
     }
 
     /// Number of tasks that wait in a queue, in the shards that this node leads.
