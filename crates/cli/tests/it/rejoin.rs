@@ -53,8 +53,12 @@ async fn removed_node_with_its_old_disk_does_not_disturb_the_cluster() {
         completes(&api, &format!("k-{number}")).await;
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    // It never became a candidate. (Members may have held elections: leadership is spread, and machines stall.)
-    assert_eq!(terms(&cluster.status(2).await.unwrap()), before, "{}", cluster.log_tails());
+    // It never became a candidate: any new term is one that the members have, for example after a transfer.
+    let after = terms(&cluster.status(2).await.unwrap());
+    let of_members = terms(&cluster.status(0).await.unwrap());
+    for ((after, before), of_members) in after.into_iter().zip(before).zip(of_members) {
+        assert!(after <= before.max(of_members), "term {after}: {}", cluster.log_tails());
+    }
     assert_eq!(cluster.status(1).await.unwrap()["nodes"].as_array().unwrap().len(), 2);
     // With an empty directory it is a new node and may reuse its old name.
     cluster.kill(2).unwrap();
