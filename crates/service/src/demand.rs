@@ -85,7 +85,7 @@ mod tests {
             running,
             stranded: None,
         };
-        Listing { workers: capacities.iter().map(worker).collect(), queues: vec![queue] }
+        Listing { workers: capacities.iter().map(worker).collect(), queues: vec![queue], shards: None }
     }
 
     #[test]

@@ -45,7 +45,7 @@ impl Matching {
     pub(crate) fn version_demand(&self, queue: &QueueKey) -> Option<VersionDemand> {
         let (now, state) = (self.clock.wall(), self.state.lock());
         state.lines(queue).nth(1)?;
-        let waiting = state.lines(queue).filter(|line| !line.entries.is_empty() && !line.is_stranded());
+        let waiting = state.lines(queue).filter(|line| !line.entries.is_empty() && line.has_worker());
         let wanted = waiting.map(Queue::newest).collect();
         Some(VersionDemand { wanted, newest: state.queues.get(queue).map_or(0, Queue::newest), now })
     }
