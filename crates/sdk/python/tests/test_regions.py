@@ -143,9 +143,11 @@ class Routers(unittest.TestCase):
         self.addCleanup(process.kill)
 
     def finds_all_regions(self, router: str) -> bool:
+        """A node that has just started may answer so late that the other region seems 10 ms nearer."""
         try:
             with urllib.request.urlopen(f"http://{router}/v1/regions") as response:
-                return all(region["acting"] for region in json.load(response)["regions"])
+                regions = json.load(response)["regions"]
+                return all(region["acting"] and region["round_trip_ms"] < 8 for region in regions)
         except OSError:
             return False
 
