@@ -165,17 +165,16 @@ def test_a_later_message_withdraws_the_question_of_a_child():
             assert refund.result(timeout=LIMIT) == "never mind"
 
 
-def test_a_turn_fails_behind_a_router_that_drops_its_questions_to_the_conversation():
-    class Relayed(Worker):
-        def _inquire(self, loop, task, fields):
-            return super()._inquire(loop, task, {})
+def test_a_turn_fails_behind_a_router_that_drops_its_questions_to_the_conversation(monkeypatch):
+    inquire = Worker._inquire
+    monkeypatch.setattr(Worker, "_inquire", lambda worker, loop, task, _: inquire(worker, loop, task, {}))
 
     async def handler(task):
         task.state["count"] = 1
         await task.ask("May I?")
 
     with Node() as node, node.client(skips_time=False) as client:
-        worker = Relayed(node.url)
+        worker = Worker(node.url)
         worker.task("desk")(handler)
         with node.serve(worker), pytest.raises(SessionFailed, match="through a router"):
             client.run(queue="desk", conversation="c", timeout=LIMIT)

@@ -47,6 +47,9 @@ class Description(TypedDict):
     parent: NotRequired[str]
     children: NotRequired[int]
     paused: NotRequired[Pause]
+    scores: NotRequired[dict[str, Score]]
+    trial: NotRequired[Trial]
+    trials: NotRequired[list[str]]
     queued: str | None
     coming: list[DescriptionComing]
     next_cursor: NotRequired[str]
@@ -126,6 +129,7 @@ class Session(TypedDict):
     output_url: NotRequired[str]
     steps: list[Step]
     steps_truncated: bool
+    budget_keys: NotRequired[list[str]]
     as_of: NotRequired[str]
 
 
@@ -345,6 +349,7 @@ class Queue(TypedDict):
     limit: int | None
     per_ms: int | None
     stranded: list[str]
+    missing_versions: NotRequired[dict[str, str]]
     next_cursor: NotRequired[str]
 
 
@@ -383,8 +388,17 @@ class Worker(TypedDict):
     queues: list[str]
     capacity: int
     busy: int
+    version: NotRequired[str]
     node: int
     region: NotRequired[str]
+
+
+class TrialFinding(TypedDict):
+    """A place where a trial has left what its original has recorded."""
+
+    kind: Literal['missing', 'differs', 'unchecked', 'assumed', 'read']
+    name: str
+    input: str
 
 
 class Approvers(TypedDict):
@@ -405,7 +419,7 @@ class Charge(TypedDict):
     tokens_cache_written: int
     tokens_reasoning: int
     cost_microusd: int
-    pricing: Literal['unpriced', 'configured', 'table', 'reported']
+    pricing: Literal['unpriced', 'configured', 'table', 'reported', 'endpoint']
     estimated: bool
     interrupted: bool
 
@@ -416,11 +430,3 @@ class StepCall(TypedDict):
     provider: str
     model: str
     charge: Charge
-
-
-class TrialFinding(TypedDict):
-    """A place where a trial has left what its original has recorded."""
-
-    kind: Literal['missing', 'differs', 'unchecked', 'assumed', 'read']
-    name: str
-    input: str

@@ -36,7 +36,10 @@ export type Session = {
    * that a fork or an import has copied. These add up over sessions.
    */
   own_usage?: Spend;
-  /** With `own_usage`, once it has ended: how long it has run without waits for people, in milliseconds. */
+  /**
+   * Once it has ended: how long it has run without waits for people, in milliseconds. Only with `own_usage`,
+   * for a trial, and for a session that has any.
+   */
   working_ms?: number;
   /** Why it failed. */
   error: Failure | null;
@@ -72,6 +75,8 @@ export type Session = {
   steps: Step[];
   /** Whether the session has more than 1,000 steps, of which only the first 1,000 are listed. */
   steps_truncated: boolean;
+  /** The budget keys that its calls count for, the outermost first. Absent if there are none. */
+  budget_keys?: string[];
   /**
    * Only with `consistency=stale`: the time of the latest change to the session's shard that the node has.
    * Later changes are missing.
@@ -113,7 +118,10 @@ export type SessionSummary = {
    * that a fork or an import has copied. These add up over sessions.
    */
   own_usage?: Spend;
-  /** With `own_usage`, once it has ended: how long it has run without waits for people, in milliseconds. */
+  /**
+   * Once it has ended: how long it has run without waits for people, in milliseconds. Only with `own_usage`,
+   * for a trial, and for a session that has any.
+   */
   working_ms?: number;
   /** Why it failed. */
   error: Failure | null;
@@ -167,7 +175,10 @@ export type Description = {
    * that a fork or an import has copied. These add up over sessions.
    */
   own_usage?: Spend;
-  /** With `own_usage`, once it has ended: how long it has run without waits for people, in milliseconds. */
+  /**
+   * Once it has ended: how long it has run without waits for people, in milliseconds. Only with `own_usage`,
+   * for a trial, and for a session that has any.
+   */
   working_ms?: number;
   /** Why it failed. */
   error: Failure | null;
@@ -179,6 +190,12 @@ export type Description = {
   children?: number;
   /** Why it gets no new work, while it is paused. Its status is `waiting` then. */
   paused?: Pause;
+  /** Its scores, by name. Absent if there are none. */
+  scores?: Record<string, Score>;
+  /** Set if it is a trial, or the child of one. */
+  trial?: Trial;
+  /** The trials that were started of it, oldest first. Absent if there are none. */
+  trials?: string[];
   /** What the session waits for before it begins. */
   queued: string | null;
   /** The steps that run or wait, at most 1,000. */
@@ -259,12 +276,13 @@ export type InboxPage = {
     /**
      * The limit that is reached: `steps`, `iterations`, `tokens`, `cost` or `duration`. With `parent`, the
      * session goes on when its parent does. With `tenant_cost` and `tenant_tokens`, it goes on next month, or
-     * when an administrator raises the budget of its tenant. Later releases may add reasons.
+     * when an administrator raises the budget of its tenant. With `key_cost` and `key_tokens`, it goes on once
+     * its budget key has room again, and a raise adds to that key for a period. Later releases may add reasons.
      */
     reason: string;
     /** The limit. A cost is in millionths of a US dollar, and a duration in milliseconds. */
     limit: number;
-    /** What the session and its descendants, or its tenant, had spent of it when the pause began. */
+    /** What the session and its descendants, its key or its tenant had spent of it when the pause began. */
     spent: number;
     /** When the pause began. */
     since: string;
@@ -389,17 +407,41 @@ export type Pause = {
   /**
    * The limit that is reached: `steps`, `iterations`, `tokens`, `cost` or `duration`. With `parent`, the
    * session goes on when its parent does. With `tenant_cost` and `tenant_tokens`, it goes on next month, or
-   * when an administrator raises the budget of its tenant. Later releases may add reasons.
+   * when an administrator raises the budget of its tenant. With `key_cost` and `key_tokens`, it goes on once
+   * its budget key has room again, and a raise adds to that key for a period. Later releases may add reasons.
    */
   reason: string;
   /** The limit. A cost is in millionths of a US dollar, and a duration in milliseconds. */
   limit: number;
-  /** What the session and its descendants, or its tenant, had spent of it when the pause began. */
+  /** What the session and its descendants, its key or its tenant had spent of it when the pause began. */
   spent: number;
   /** When the pause began. */
   since: string;
   /** When the session fails unless it is resumed; null with the reason `parent`. */
   until: string | null;
+};
+
+/** A judgement of a session. */
+export type Score = {
+  /** The score. */
+  value: number;
+  /** Why. Absent if nothing was said. */
+  comment?: string;
+  /** The subject of whoever has given it, `anonymous`, or `its handler`. */
+  by: string;
+  /** When. */
+  at: string;
+};
+
+/** What makes a session a trial. */
+export type Trial = {
+  /** The session whose results it gets. */
+  original: string;
+  /**
+   * Where it has left what the original has recorded: the first 32 places. Those of a child are with its
+   * root.
+   */
+  findings: TrialFinding[];
 };
 
 /** A step of a session. */
@@ -590,8 +632,10 @@ export type Queue = {
   limit: number | null;
   /** No more than `limit` tasks are handed out within any period of this many milliseconds; null for any rate. */
   per_ms: number | null;
-  /** If no worker serves the queue: a page of the sorted ids of the sessions whose tasks wait in it. */
+  /** A page of the sorted ids of the sessions whose tasks wait in it, and which no worker serves. */
   stranded: string[];
+  /** For those of them that are pinned: the version that has no worker, by the id of the session. */
+  missing_versions?: Record<string, string>;
   /** Present if more stranded sessions may follow: the `cursor` of their page. */
   next_cursor?: string;
 };
@@ -608,10 +652,27 @@ export type Worker = {
   capacity: number;
   /** Number of tasks that it is running. */
   busy: number;
+  /** The version of its code, if it has one. */
+  version?: string;
   /** The node that it is connected to. */
   node: number;
   /** In a list of a router: the name of the region that it serves. */
   region?: string;
+};
+
+/** A place where a trial has left what its original has recorded. */
+export type TrialFinding = {
+  /**
+   * `missing`: it has no recorded result, and was not made. `differs`: it has got the result of a request
+   * that may be another. `unchecked`: a part has got the result of its name, and its input is unknown.
+   * `assumed`: nobody has decided about this value, which was taken as approved. `read`: memory was read as
+   * it is now.
+   */
+  kind: "missing" | "differs" | "unchecked" | "assumed" | "read";
+  /** The tool, step, part or wait. */
+  name: string;
+  /** The beginning of its arguments, or of the value of a question. */
+  input: string;
 };
 
 /** The tokens of model calls, and how they were counted. */
@@ -714,39 +775,13 @@ export type Charge = {
   tokens_reasoning: number;
   /** The cost, in millionths of a US dollar. */
   cost_microusd: number;
-  /** The source of the price: none, the configuration, the built-in table, or a worker. */
-  pricing: "unpriced" | "configured" | "table" | "reported";
+  /**
+   * The source of the price: none, the configuration, the built-in table, or a worker. With `endpoint`, a
+   * worker has called the OpenAI-compatible endpoint, under whose session the tenant's cost has the call.
+   */
+  pricing: "unpriced" | "configured" | "table" | "reported" | "endpoint";
   /** Whether some counts are estimates because the provider did not report them. */
   estimated: boolean;
   /** Whether the call was cut off, so that the vendor may have billed more. */
   interrupted: boolean;
-};
-
-/** A judgement of a session. */
-export type Score = {
-  /** The score. */
-  value: number;
-  /** Why. Absent if nothing was said. */
-  comment?: string;
-  /** The subject of whoever has given it, `anonymous`, or `its handler`. */
-  by: string;
-  /** When. */
-  at: string;
-};
-
-/** What makes a session a trial. */
-export type Trial = {
-  /** The session whose results it gets. */
-  original: string;
-  /** Where it has left what the original has recorded: the first 32 places. Those of a child are with its root. */
-  findings: TrialFinding[];
-};
-
-/** A place where a trial has left what its original has recorded. */
-export type TrialFinding = {
-  kind: "missing" | "differs" | "unchecked" | "assumed" | "read";
-  /** The tool, step, part or wait. */
-  name: string;
-  /** The beginning of its arguments, or of the value of a question. */
-  input: string;
 };

@@ -730,7 +730,8 @@ export interface StreamItem {
   /**
    * `delta`: append `text` to what the step has of this kind. `reset`: discard what the step has got since
    * its last `committed`. `committed`: that is final. `ended`: the session has ended. `tool_called`,
-   * `tool_result`, `approval_requested` and `approval_decided` report these facts, which are final.
+   * `tool_result`, `approval_requested`, `approval_decided`, `paused` and `resumed` report these facts, which
+   * are final.
    */
   type: string;
   /**
@@ -746,9 +747,12 @@ export interface StreamItem {
   offset?: number;
   /** At most 64 KiB. */
   text?: string;
-  /** For `reset`: `restarted`, `failed`, `canceled`, `revised` or `takeover`. */
+  /**
+   * For `reset`: `restarted`, `failed`, `canceled`, `revised` or `takeover`. For `paused`: the limit, such as
+   * `key_cost`. For `ended`: the code of the error, if the session has failed.
+   */
   reason?: string;
-  /** For `committed`, tools and approvals: the number of the event. */
+  /** For `committed`, tools, approvals and pauses: the number of the event. */
   seq?: number;
   /** For `committed`: the agent's turn, if it has called tools and goes on. */
   turn?: number;
@@ -774,9 +778,9 @@ export interface StreamItem {
   value?: string;
   /** For `approval_requested`: to send with the decision, like `step`. */
   digest?: string;
-  /** For `approval_requested`: when it times out, in RFC 3339. */
+  /** For `approval_requested` and `paused`: when it times out, in RFC 3339. */
   until?: string;
-  /** For `approval_decided`: `approve`, `edit` or `reject`. */
+  /** For `approval_decided`: `approve`, `edit` or `reject`, or without a decision `expired` or `canceled`. */
   decision?: string;
 }
 
@@ -1000,8 +1004,8 @@ export interface Hello {
    */
   version: string;
   /**
-   * The worker understands `Task.trial`. Otherwise such a task fails with `not_supported`, and never reaches
-   * it.
+   * The worker understands `Task.trial`, and its handlers change nothing outside of parts. Otherwise such a
+   * task fails with `not_supported`, and never reaches it.
    */
   trials: boolean;
 }
@@ -1274,10 +1278,7 @@ export interface Part {
   duration_ms: number;
   /** What the part's own call of a model has used. That of a part inside it is reported with that part. */
   usage?: ModelUsage | null;
-  /**
-   * What has happened in the part, in order. Texts are shortened to 256 KiB together. From feature level 5
-   * on.
-   */
+  /** What has happened in the part, in order. Texts are shortened to 1 MiB together. From feature level 5 on. */
   items: PartItem[];
 }
 
