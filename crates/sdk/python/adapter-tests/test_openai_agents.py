@@ -1,5 +1,6 @@
 """What only the adapter for OpenAI Agents has."""
 
+import asyncio
 import json
 import os
 import sys
@@ -27,6 +28,8 @@ from pydantic import BaseModel
 from vendor import MODEL, use_tool
 
 from orchestra import SessionFailed
+from orchestra.adapters.openai_agents import OrchestraRunner
+from orchestra.testing import run_handler
 
 MCP_SERVER = """
 from mcp.server.mcpserver import MCPServer
@@ -156,3 +159,35 @@ def test_defaults_that_are_set_after_the_runner_apply(node, client, vendor, monk
 
     # Chat completions give their responses no id.
     assert kit.result_of(node, client, work, script("hello")) is None
+
+
+def test_a_guardrail_on_a_stream_makes_the_same_checks_in_every_run(vendor):
+    async def handler(task):
+        result, text, checks = Runner.run_streamed(Agent(name="desk", model=MODEL), task.input), "", []
+        async for event in result.stream_events():
+            if event.type == "raw_response_event" and event.data.type == "response.output_text.delta":
+                text += event.data.delta
+                checks.append((await Runner.run(Agent(name="screen", model=MODEL), script(text))).final_output)
+                if "secret" in text:
+                    result.cancel()
+                    break
+        return checks
+
+    run = run_handler(handler, script("the secret is out"))
+    assert run.output == ["the", "the secret"] and list(vendor.model_calls.values()) == [1] * 3
+
+
+@pytest.mark.parametrize("is_live", [False, True])
+def test_a_handler_gets_unsaved_text_only_if_it_asks_for_that(is_live, vendor):
+    async def handler(task):
+        result = OrchestraRunner(live_events=is_live).run_streamed(Agent(name="desk", model=MODEL), task.input)
+        # Only a live handler can release the end of the answer itself.
+        asyncio.get_running_loop().call_later(LIMIT if is_live else 1, vendor.release, "hold")
+        async for event in result.stream_events():
+            if event.type == "raw_response_event":
+                early.append(not vendor.released["hold"].is_set())
+                vendor.release("hold")
+
+    early = []
+    run_handler(handler, script("we hold on"), replay_after_each_part=False)
+    assert early[0] == is_live

@@ -30,7 +30,7 @@ from ..failure import TaskFailed
 from ..options import Part, Usage
 from ..task import Task, current_task
 from ..transcript import hiding
-from . import _approvals, _calls, _changes, _objects, _openai_turns
+from . import _approvals, _calls, _changes, _objects, _openai_events, _openai_turns
 from ._calls import wrap
 
 __all__ = ["OrchestraRunner", "decide"]
@@ -46,6 +46,8 @@ _agent: ContextVar[list[str] | None] = ContextVar("orchestra_agent", default=Non
 _is_tool: ContextVar[bool] = ContextVar("orchestra_is_tool", default=False)
 # Whether the caller is in a run, but in none of its tools: in a guardrail or a hook.
 _is_in_hook: ContextVar[bool] = ContextVar("orchestra_is_in_hook", default=False)
+# The runner's `live_events`.
+_is_live: ContextVar[bool] = ContextVar("orchestra_is_live", default=False)
 
 
 class OrchestraRunner(AgentRunner):
@@ -57,13 +59,22 @@ class OrchestraRunner(AgentRunner):
 
     In a conversation, `save_context` keeps what runs change in their `context` in `task.state["context"]`, and sets
     those fields again before the next run.
+
+    The session's stream gets text while a model writes, but the handler gets the events of `Runner.run_streamed` once
+    the answer is saved, and the same ones in every run. With `live_events` it gets them at once. It must then only pass
+    them on: if the worker dies, the model answers anew, and what the handler has saved is about another text.
     """
 
     def __init__(
-        self, *, approval_timeout: Duration | None = None, approval_by: str | None = None, save_context: bool = False
+        self,
+        *,
+        approval_timeout: Duration | None = None,
+        approval_by: str | None = None,
+        save_context: bool = False,
+        live_events: bool = False,
     ) -> None:
         super().__init__()
-        self.save_context = save_context
+        self.save_context, self.live_events = save_context, live_events
         self.approval_timeout, self.approval_by = approval_timeout, approval_by
 
     async def run(self, starting_agent: Agent[Any], input: Any, **options: Any) -> RunResult:
@@ -87,7 +98,8 @@ class OrchestraRunner(AgentRunner):
             return super().run_streamed(starting_agent, input, **options)
         options = self._prepare(starting_agent, options)
         turn = self._begin_turn(task, starting_agent, input, options)
-        with _running(starting_agent), _calls.setting(_openai_turns.current, turn):
+        live = _calls.setting(_is_live, self.live_events)
+        with _running(starting_agent), _calls.setting(_openai_turns.current, turn), live:
             result = super().run_streamed(starting_agent, input, **options)
         if turn is not None:
             turn.note(result, functools.partial(_with_notices, task))
@@ -353,17 +365,19 @@ def _stream_response(model: Model, stream: _Function) -> _Function:
         live: asyncio.Queue[Any] = asyncio.Queue()
 
         async def answer() -> _calls.Answer:
-            last, items = None, []
+            last, items, kept = None, [], _openai_events.Kept()
             async with aclosing(stream(*args, **options)) as written:
                 async for last in written:
-                    live.put_nowait(last)
+                    kept.add(last)
+                    if _is_live.get():
+                        live.put_nowait(last)
                     if last.type == "response.output_text.delta":
                         _calls.stream_text(last.delta)
                     elif last.type == "response.output_item.done":
                         items.append(last.item)
-            return _streamed_answer(model, last, items)
+            return _streamed_answer(model, last, items, kept.events)
 
-        # The part is a task of its own, so that the caller gets the events while the model writes.
+        # The part is a task of its own, so that the caller can get the events while the model writes.
         part = asyncio.create_task(_call_model(task, answer, *args, **options))
         part.add_done_callback(lambda _: live.put_nowait(None))
         is_live = False
@@ -384,7 +398,7 @@ def _stream_response(model: Model, stream: _Function) -> _Function:
     return stream_response
 
 
-def _streamed_answer(model: Model, last: Any, items: list[Any]) -> _calls.Answer:
+def _streamed_answer(model: Model, last: Any, items: list[Any], events: list[Any]) -> _calls.Answer:
     kind, control = getattr(last, "type", None), getattr(last, "_agents_control", None)
     decision = {name: getattr(control, name, None) for name in ("checkpoint_reason", "end_turn")}
     if not (kind == "response.completed" or decision["checkpoint_reason"]) or getattr(control, "rejected", False):
@@ -394,14 +408,17 @@ def _streamed_answer(model: Model, last: Any, items: list[Any]) -> _calls.Answer
     response = last.response.model_copy(
         update={"output": last.response.output or items, "tools": [], "instructions": None}
     )
-    return _answer(model, {"response": _plain(response), **decision}, response.output, response.usage)
+    return _answer(model, {"response": _plain(response), "events": events, **decision}, response.output, response.usage)
 
 
 def _replayed_events(saved: dict[str, Any]) -> Iterator[Any]:
-    """The stream of a saved answer: each text in one piece, the items, and the end."""
+    """The stream of a saved answer: each item after its own events, and the end."""
     response = responses.Response.construct(**saved["response"])
+    kept = _openai_events.by_item(saved.get("events", ()), len(response.output))
     for index, item in enumerate(response.output):
-        for position, text in enumerate(_texts(item)):
+        yield from kept[index]
+        # Release 0.4 has saved no events.
+        for position, text in enumerate(() if "events" in saved else _texts(item)):
             place: dict[str, Any] = {"item_id": item.id, "output_index": index, "content_index": position}
             yield responses.ResponseTextDeltaEvent.construct(type="response.output_text.delta", delta=text, **place)
         yield responses.ResponseOutputItemDoneEvent.construct(
