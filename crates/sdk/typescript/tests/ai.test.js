@@ -146,7 +146,7 @@ for (const mode of ["generate", "stream"]) {
   });
 }
 
-test("text reaches the handler and the session's stream while the model writes it", async () => {
+test("with liveEvents, text reaches the handler and the session's stream while the model writes it", async () => {
   const [seen, watched] = [deferred(), deferred()];
   const model = new MockLanguageModelV4({
     doStream: async () => ({
@@ -168,7 +168,7 @@ test("text reaches the handler and the session's stream while the model writes i
     }),
   });
   const session = await submit(async () => {
-    const result = streamText(durable({ model, prompt: "Hi." }));
+    const result = streamText(durable({ model, prompt: "Hi." }, { liveEvents: true }));
     for await (const text of result.textStream) seen.resolve(text);
     return result.text;
   });

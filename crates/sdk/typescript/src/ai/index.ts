@@ -21,6 +21,13 @@ export interface DurableOptions {
   approvalTimeout?: Duration;
   /** The access role of those who may approve a call. */
   approvalBy?: string;
+  /**
+   * The session's stream gets text while a model writes, but the handler gets the chunks once the answer is saved, and
+   * the same ones in every run. With this it gets them at once. It must then only pass them on: if the worker dies, the
+   * model answers anew, and what the handler has saved is about another text. `streamRetries` and the timeouts
+   * `firstChunkMs` and `chunkMs` watch the handler's chunks, so they need this too.
+   */
+  liveEvents?: boolean;
 }
 
 type Settings = ToolLoopAgentSettings<Value, ToolSet, Value, Value>;
@@ -81,7 +88,8 @@ function recorded(given: Settings, run: Run, options: DurableOptions): Settings 
   const prepareStep: Settings["prepareStep"] = async (step) => {
     // An agent that it runs, such as a guardrail, does not speak to the user.
     const prepared = await withHidden(true, () => settings.prepareStep?.(step));
-    return { ...prepared, model: durableModel(prepared?.model ?? step.model, run, maxRetries, step.stepNumber) };
+    const model = durableModel(prepared?.model ?? step.model, run, maxRetries, step.stepNumber, options.liveEvents);
+    return { ...prepared, model };
   };
   wrappers.add(prepareStep);
   // A repair usually asks a model.

@@ -4,6 +4,8 @@ import { randomUUID } from "node:crypto";
 import { type LanguageModel, wrapLanguageModel } from "ai";
 import { prepareRetries, resolveLanguageModel } from "ai/internal";
 import { currentTranscript, type Transcript, withHidden } from "../transcript.js";
+import { type Chunk, merged, type SavedChunk, separated } from "./chunks.js";
+import { Relay } from "./relay.js";
 import type { Run } from "./run.js";
 import { pack, unpack } from "./values.js";
 
@@ -11,14 +13,17 @@ type Model = ReturnType<typeof wrapLanguageModel>;
 type CallOptions = Parameters<Model["doGenerate"]>[0];
 type Generated = Awaited<ReturnType<Model["doGenerate"]>>;
 type Streamed = Awaited<ReturnType<Model["doStream"]>>;
-type Chunk = Streamed["stream"] extends ReadableStream<infer Item> ? Item : never;
 
 /** Of each message, the dashboard gets this many characters. */
 const SHOWN_LENGTH_MAX = 8 << 10;
-/** Chunks that are no output yet, so that the call can still be repeated. */
-const PREAMBLE = ["stream-start", "response-metadata", "ping", "raw"];
 
-export function durableModel(given: LanguageModel, run: Run, maxRetries: number | undefined, step: number): Model {
+export function durableModel(
+  given: LanguageModel,
+  run: Run,
+  maxRetries: number | undefined,
+  step: number,
+  liveEvents = false,
+): Model {
   const model = resolveLanguageModel(given);
   const record = <T>(
     parameters: CallOptions,
@@ -80,8 +85,8 @@ export function durableModel(given: LanguageModel, run: Run, maxRetries: number 
 
   const stream = (parameters: CallOptions) =>
     new Promise<Streamed>((resolve, reject) => {
-      const relay = new Relay((stream) => resolve({ stream }));
-      record<Chunk[]>(parameters, async (abortSignal, retry, transcript) => {
+      const relay = new Relay(liveEvents, (stream) => resolve({ stream }));
+      record<SavedChunk[]>(parameters, async (abortSignal, retry, transcript) => {
         const failure = await retry(async () => {
           const { stream } = await model.doStream({ ...parameters, abortSignal });
           return relay.read(stream, (text) => transcript.write(text));
@@ -91,7 +96,7 @@ export function durableModel(given: LanguageModel, run: Run, maxRetries: number 
         const id = relay.chunks.flatMap((chunk) => (chunk.type === "response-metadata" && chunk.id) || []).at(-1);
         return { content: relay.chunks, usage, id, response: merged(relay.chunks) };
       }).then(
-        (saved) => relay.finish(saved),
+        (saved) => relay.finish(separated(saved)),
         (error: unknown) => (relay.isOpen ? relay.fail(error) : reject(error)),
       );
     });
@@ -121,101 +126,6 @@ interface Answer<T> {
   id?: string;
   /** What a replay needs. */
   response: T;
-}
-
-/** Passes chunks on as they arrive, but a call of a tool and what follows it only when the answer is saved. */
-class Relay {
-  chunks: Chunk[] = [];
-  isOpen = false;
-  readonly #open: () => void;
-  #controller?: ReadableStreamDefaultController<Chunk>;
-  #sent = 0;
-  #errorChunk?: Chunk;
-
-  constructor(opened: (stream: ReadableStream<Chunk>) => void) {
-    const stream = new ReadableStream<Chunk>({
-      start: (controller) => {
-        this.#controller = controller;
-      },
-      cancel: () => {
-        this.#controller = undefined;
-      },
-    });
-    this.#open = () => {
-      this.isOpen = true;
-      opened(stream);
-    };
-  }
-
-  /** Reads one attempt. Throws if it fails before any output, and otherwise returns its failure, if any. */
-  async read(stream: ReadableStream<Chunk>, output: (text: string) => void): Promise<{ error: unknown } | undefined> {
-    this.#open();
-    // The AI SDK would make up another id and time in each replay.
-    this.chunks = [{ type: "response-metadata", id: randomUUID(), timestamp: new Date() }];
-    this.#errorChunk = undefined;
-    let isHeld = false;
-    try {
-      for await (const chunk of stream) {
-        if (chunk.type === "error") {
-          this.#errorChunk = chunk;
-          throw chunk.error;
-        }
-        if (chunk.type === "stream-start" && this.#sent === 0) this.chunks.unshift(chunk);
-        else this.chunks.push(chunk);
-        if (chunk.type === "text-delta") output(chunk.delta);
-        isHeld ||= chunk.type === "finish" || (chunk.type === "tool-call" && !chunk.providerExecuted);
-        if (!isHeld && !PREAMBLE.includes(chunk.type)) this.#send();
-      }
-    } catch (error) {
-      if (this.#sent === 0) throw error;
-      return { error };
-    }
-    return undefined;
-  }
-
-  finish(saved: Chunk[]): void {
-    if (!this.isOpen) this.chunks = saved;
-    this.#open();
-    this.#send();
-    this.#controller?.close();
-  }
-
-  fail(error: unknown): void {
-    if (!this.#errorChunk) {
-      this.#controller?.error(error);
-      return;
-    }
-    this.#controller?.enqueue({ type: "error", error });
-    this.#controller?.close();
-  }
-
-  #send(): void {
-    while (this.#sent < this.chunks.length) {
-      const chunk = this.chunks[this.#sent++] as Chunk;
-      this.#controller?.enqueue(chunk);
-    }
-  }
-}
-
-/** Joins consecutive deltas, which take many times the space of their text. */
-function merged(chunks: Chunk[]): Chunk[] {
-  const all: Chunk[] = [];
-  for (const chunk of chunks) {
-    const last = all.at(-1);
-    if (
-      last &&
-      "delta" in last &&
-      "delta" in chunk &&
-      last.type === chunk.type &&
-      last.id === chunk.id &&
-      !chunk.providerMetadata
-    ) {
-      all[all.length - 1] = { ...last, delta: last.delta + chunk.delta };
-    } else if (chunk.type !== "ping") {
-      all.push(chunk);
-    }
-  }
-  return all;
 }
 
 /** What the model is told of the calls of its last answer that were denied, or could not be made. */
