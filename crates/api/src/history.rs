@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use ids::SessionId;
-use machine::{SessionStatus, limits};
+use machine::limits;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -12,7 +12,7 @@ use crate::{
     endpoint::{Describe, Endpoint},
     number::WholeNumber,
     operations::Operation,
-    sessions::{ReadQuery, Started},
+    sessions::{Continued, ReadQuery, Started},
     text::Text,
 };
 
@@ -189,18 +189,4 @@ pub struct ImportRequest {
     #[serde(default, skip_serializing_if = "Value::is_null")]
     #[schemars(with = "String")]
     pub session: Value,
-}
-
-/// The session that a fork or an import has started. It has the required fields of [`Started`] in another order, and
-/// is documented as one.
-#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
-pub struct Continued {
-    /// The id of the new session.
-    pub id: Text<SessionId>,
-    /// Its status at the time of the response.
-    pub status: Text<SessionStatus>,
-    /// `local`, `geo` or `degraded`.
-    pub durability: Cow<'static, str>,
-    /// The position in the shard at which it was recorded.
-    pub position: u64,
 }

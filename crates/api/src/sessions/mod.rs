@@ -23,8 +23,8 @@ pub use self::{
         SessionPage, SessionUsage, Shown, Step, StepCall, Summary, Tokens,
     },
     start::{
-        BATCH_STARTS_MAX, BatchRequest, BatchResult, BatchResults, StartQuery, StartRequest, StartResponse,
-        Started, WAIT_MS_MAX, check_batch, durability,
+        BATCH_STARTS_MAX, BatchRequest, BatchResult, BatchResults, Continued, StartQuery, StartRequest,
+        StartResponse, Started, WAIT_MS_MAX, check_batch, durability,
     },
     trials::{Finding, RecordedTools, SCORE, START_TRIAL, Score, ScoreRequest, Trial, TrialRequest},
     updates::{PUBLISHED, Published, UPDATE, UpdateQuery, UpdateRequest, Updated},

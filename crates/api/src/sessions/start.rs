@@ -177,6 +177,20 @@ pub struct Started {
     pub key_suffix: Option<String>,
 }
 
+/// The session that a fork, an import or a trial has started. It has the required fields of [`Started`] in another
+/// order, and is documented as one.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+pub struct Continued {
+    /// The id of the new session.
+    pub id: Text<SessionId>,
+    /// Its status at the time of the response.
+    pub status: Text<SessionStatus>,
+    /// `local`, `geo` or `degraded`.
+    pub durability: Cow<'static, str>,
+    /// The position in the shard at which it was recorded.
+    pub position: u64,
+}
+
 /// Checks a batch on the stream `StartSessions`, by the length of the batch within each of its requests.
 ///
 /// # Errors

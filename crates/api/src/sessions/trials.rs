@@ -7,10 +7,9 @@ use machine::limits::{COMMENT_BYTES_MAX, NAME_BYTES_MAX, UPDATE_NAME_BYTES_MAX};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Budget, Started};
+use super::{Budget, Continued, Started};
 use crate::{
     endpoint::{Done, Endpoint},
-    history::Continued,
     operations::Operation,
     text::Text,
 };

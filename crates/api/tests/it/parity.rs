@@ -56,6 +56,8 @@ const DIFFERENCES: &[(&[Operation], Difference)] = &[
     (&[GetWorkflow], HttpOnly(&["response.versions", "response.inputs", "response.graph"])),
     (&[SearchRecords], HttpOnly(&["response.without_vector"])),
     (&[VerifyNamespace], HttpOnly(&["response.compared", "response.skipped"])),
+    // gRPC starts no trials, and lists them by their label.
+    (&[ListSessions], HttpOnly(&["request.trials"])),
     // Only routers read it, over HTTP.
     (&[ListWorkflows], HttpOnly(&["response.workflows.revision", "response.deleted"])),
     // HTTP takes a source in `workflow` or as the whole body, and says by its status whether a session is new.

@@ -1,4 +1,4 @@
-//! Shows the lists that a router has merged from all regions.
+//! Shows the lists that are merged from all nodes or regions.
 
 use crate::output::{text, warn};
 
@@ -11,5 +11,12 @@ pub(super) fn in_region(name: &str, region: Option<&str>) -> String {
 pub(super) fn warn_of_missing(regions: &[String], what: &str) {
     for region in regions {
         warn(&format!("region {} does not answer: its {what} are missing", text(region)));
+    }
+}
+
+/// Says which nodes a list of workers or queues lacks.
+pub(super) fn warn_of_silent(nodes: &[u64]) {
+    for node in nodes {
+        warn(&format!("node {node} does not answer: its workers and tasks are missing"));
     }
 }

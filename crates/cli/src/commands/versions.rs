@@ -7,7 +7,7 @@ use api::versions::{self, MoveRequest, VersionList, WorkerVersion};
 use clap::{ArgGroup, Args};
 use futures_util::future::try_join_all;
 
-use super::{merged::warn_of_missing, workers::warn_of_silent};
+use super::merged::{warn_of_missing, warn_of_silent};
 use crate::{
     Remote,
     client::Client,

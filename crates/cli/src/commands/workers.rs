@@ -21,7 +21,7 @@ use tokio::sync::watch;
 use super::{
     arguments::duration,
     mcp_servers::McpServers,
-    merged::{in_region, warn_of_missing},
+    merged::{in_region, warn_of_missing, warn_of_silent},
     pages, versions,
 };
 use crate::{
@@ -153,12 +153,6 @@ struct Stranded<'a> {
     session: &'a str,
     #[serde(skip_serializing_if = "Option::is_none")]
     missing_version: Option<&'a String>,
-}
-
-pub(super) fn warn_of_silent(nodes: &[u64]) {
-    for node in nodes {
-        warn(&format!("node {node} does not answer: its workers and tasks are missing"));
-    }
 }
 
 async fn stranded(remote: &Remote) -> anyhow::Result<ExitCode> {

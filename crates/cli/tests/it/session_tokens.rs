@@ -85,7 +85,7 @@ async fn a_token_does_only_what_it_says_and_ends_with_its_maker() {
 #[tokio::test]
 async fn a_page_chats_through_a_router_and_any_node_of_a_cluster_without_credentials() {
     let temp = tempfile::tempdir().unwrap();
-    let cluster = Cluster::start(temp.path(), 3, "").await.unwrap();
+    let cluster = Cluster::start(temp.path(), 3, "[node]\nregion = 1\n").await.unwrap();
     let router = router(temp.path(), &cluster).await;
     let post = |path: &str, body: Value| Client::new().post(format!("{}{path}", cluster.url(0))).json(&body);
     let chat = json!({

@@ -4,8 +4,8 @@ use std::{io, sync::Arc};
 
 use api::{
     ApiError, error,
-    history::{Continued, ForkRequest, IMPORT_BODY_BYTES_MAX, ImportProgress, PARTS_MEDIA_TYPE},
-    sessions::{ReadQuery, parse_id},
+    history::{ForkRequest, IMPORT_BODY_BYTES_MAX, ImportProgress, PARTS_MEDIA_TYPE},
+    sessions::{Continued, ReadQuery, parse_id},
 };
 use axum::{
     body::Body as ResponseBody,

@@ -68,7 +68,8 @@ proptest! {
 #[test]
 fn a_child_spends_for_the_key_of_its_parent_until_the_month_ends() {
     let mut world = world();
-    start(&mut world, 1, ONE, 0);
+    // Children take the numbers from 1.
+    start(&mut world, 9, ONE, 0);
     world.work(LEAF);
     world.work(LEAF);
     let end = Month::containing(world.now).end();

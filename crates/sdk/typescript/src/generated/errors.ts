@@ -259,7 +259,7 @@ export class UnknownWorkflow extends OrchestraError {
   static readonly code = "unknown_workflow";
 }
 
-/** A parameter of an OpenAI-compatible request would have no effect. The detail names it: leave it out. */
+/** A parameter of an OpenAI-compatible request is not supported. The detail names it: leave it out. */
 export class UnsupportedParameter extends OrchestraError {
   static readonly code = "unsupported_parameter";
 }
@@ -267,6 +267,11 @@ export class UnsupportedParameter extends OrchestraError {
 /** The `Content-Type` of the body is not accepted. Send JSON, or YAML for a workflow. */
 export class UnsupportedType extends OrchestraError {
   static readonly code = "unsupported_type";
+}
+
+/** The handler of the session has refused the update. The detail is its reason. */
+export class UpdateRefused extends OrchestraError {
+  static readonly code = "update_refused";
 }
 
 /**
