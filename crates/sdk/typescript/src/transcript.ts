@@ -68,7 +68,7 @@ export function transcribed(
 export class Transcript {
   readonly items: PartItem[] = [];
   /** Random, so that a call which is made again is another one. */
-  readonly call = randomInt(1, 2 ** 48);
+  call = randomInt(1, 2 ** 48);
   readonly #sink: Sink;
   readonly #isHidden = isHidden();
   #agent: string;
@@ -114,6 +114,12 @@ export class Transcript {
     this.#sentBytes += Buffer.byteLength(whole);
     if (this.#sink.writeAnswer) this.#send(whole, offset, false);
     else this.#sink.output(whole);
+  }
+
+  /** Withdraws what has been written, for another attempt of the model. */
+  restart(): void {
+    if (this.#sentBytes > 0) this.#send("", this.#sentBytes, true);
+    [this.call, this.#text, this.#held, this.#sentBytes] = [randomInt(1, 2 ** 48), "", "", 0];
   }
 
   /** Adds the answer. What has not been written of it reaches clients when it is saved. */

@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
 import { generateText, streamText, ToolLoopAgent } from "ai";
 import { convertArrayToReadableStream, MockLanguageModelV4 } from "ai/test";
 import { Worker } from "orchestra-sdk";
@@ -111,3 +112,52 @@ test("an answer that release 0.4 has saved has its text in one delta", async () 
   const session = await node.client.submit({ queue: "upgraded" }, null);
   assert.deepEqual(await session.result(limited()), ["as before"]);
 });
+
+/** A number among the chunks is a pause. */
+function pausing(...items) {
+  async function* chunks() {
+    for (const item of items) {
+      if (typeof item === "number") await sleep(item);
+      else yield item;
+    }
+  }
+  return new MockLanguageModelV4({ doStream: async () => ({ stream: ReadableStream.from(chunks()) }) });
+}
+const said = async ({ fullStream }) =>
+  (await Array.fromAsync(fullStream)).flatMap(({ text, error }) => text ?? error?.message ?? []);
+
+for (const [name, stream] of Object.entries({
+  streamText: (model, timeout) => streamText(durable({ model, prompt: "Hi.", timeout, onError() {} })),
+  "agent.stream": (model, timeout) =>
+    durable(new ToolLoopAgent({ model, onError() {} })).stream({ prompt: "Hi.", timeout }),
+})) {
+  test(`${name}: timeouts for chunks watch the vendor's stream`, async () => {
+    const models = [
+      pausing(start, 900, delta("late"), ...ending),
+      pausing(start, delta("half"), 900, ...ending),
+      pausing(start, ...[..."healthy"].flatMap((letter) => [delta(letter), 100]), ...ending),
+    ];
+    const runs = [];
+    await runHandler(async () => {
+      const all = [];
+      for (const model of models) all.push(await said(await stream(model, { firstChunkMs: 400, chunkMs: 500 })));
+      runs.push(all);
+    });
+    const expected = [["First chunk timeout of 400ms exceeded"], ["Chunk timeout of 500ms exceeded"], [..."healthy"]];
+    assert.deepEqual([runs[0], runs.at(-1)], [expected, expected]);
+    assert.ok(models[1].doStreamCalls[0].abortSignal.aborted);
+  });
+}
+
+for (const options of [{ streamRetries: 1 }, { streamRetries: 0, onError: () => ({ retry: true }) }]) {
+  test(`streamRetries ${options.streamRetries}: a stream that fails is repeated inside its part`, async () => {
+    const attempts = [
+      [start, delta("half"), { type: "error", error: new Error("overloaded") }],
+      [start, delta("whole"), ...ending],
+    ];
+    const doStream = async () => ({ stream: convertArrayToReadableStream(attempts.shift()) });
+    const model = new MockLanguageModelV4({ doStream });
+    const { output, parts } = await runHandler(() => said(streamText(durable({ model, prompt: "Hi.", ...options }))));
+    assert.deepEqual([output, parts.length, model.doStreamCalls.length], [["whole"], 1, 2]);
+  });
+}

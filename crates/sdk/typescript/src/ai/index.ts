@@ -1,5 +1,6 @@
 /** Makes agents of the Vercel AI SDK durable. `docs/guides/frameworks.md` describes it. */
 
+import { AsyncLocalStorage } from "node:async_hooks";
 import { type LanguageModel, ToolLoopAgent, type ToolLoopAgentSettings, type ToolSet } from "ai";
 import type { Duration } from "../duration.js";
 import { TaskFailed } from "../failure.js";
@@ -11,6 +12,7 @@ import { continued } from "./conversation.js";
 import { durableModel } from "./model.js";
 import { Run } from "./run.js";
 import { durableTools } from "./tools.js";
+import type { StreamOptions } from "./watch.js";
 
 export { ToolCallDenied } from "./tools.js";
 
@@ -24,8 +26,7 @@ export interface DurableOptions {
   /**
    * The session's stream gets text while a model writes, but the handler gets the chunks once the answer is saved, and
    * the same ones in every run. With this it gets them at once. It must then only pass them on: if the worker dies, the
-   * model answers anew, and what the handler has saved is about another text. `streamRetries` and the timeouts
-   * `firstChunkMs` and `chunkMs` watch the handler's chunks, so they need this too.
+   * model answers anew, and what the handler has saved is about another text.
    */
   liveEvents?: boolean;
 }
@@ -34,6 +35,8 @@ type Settings = ToolLoopAgentSettings<Value, ToolSet, Value, Value>;
 
 /** The functions `prepareStep` and `prepareCall` that are made here. A second wrapper would count usage twice. */
 const wrappers = new WeakSet<object>();
+/** The `timeout` of a call of `agent.stream`, which the AI SDK does not show to `prepareCall`. */
+const callTimeout = new AsyncLocalStorage<Pick<Settings, "timeout">>();
 
 /**
  * Returns a copy of a `ToolLoopAgent`, or of the options of one call of `generateText` or `streamText`, whose calls of
@@ -56,12 +59,24 @@ function durableAgent<T extends object>(agent: T, options: DurableOptions): T {
   const prepareCall = async (call: Value) => {
     // Runs of an agent take their numbers in the order in which they are started, however long they prepare.
     const run = begin(options.name ?? settings.id);
+    const given = callTimeout.getStore() ?? {};
+    const { timeout } = given;
+    // Agents that this one runs have their own.
+    delete given.timeout;
     const prepared = (await withHidden(true, () => settings.prepareCall?.(call))) ?? call;
-    return run ? recorded(prepared, run, options) : prepared;
+    return run ? recorded({ ...prepared, timeout: timeout ?? prepared.timeout }, run, options) : prepared;
   };
+  function stream(this: T, call: Value) {
+    const original = Reflect.get(agent, "stream") as (call: Value) => unknown;
+    if (!currentTask()) return original.call(this, call);
+    return callTimeout.run({ timeout: call.timeout }, () => original.call(this, { ...call, timeout: undefined }));
+  }
   wrappers.add(prepareCall);
   // Unlike a new agent, this keeps what a subclass has added.
-  return Object.create(agent, { settings: { value: { ...settings, prepareCall } } });
+  return Object.create(agent, {
+    settings: { value: { ...settings, prepareCall } },
+    stream: { value: stream, writable: true },
+  });
 }
 
 function durableCall(settings: Settings, options: DurableOptions): Settings {
@@ -84,11 +99,14 @@ function begin(name = "agent"): Run | undefined {
 function recorded(given: Settings, run: Run, options: DurableOptions): Settings {
   const settings = continued(given, run);
   const { tools, toolApproval, maxRetries, experimental_refineToolInput: refine } = settings;
+  const { streamRetries, onError } = settings as StreamOptions;
+  const { firstChunkMs, chunkMs, ...timeout } = typeof settings.timeout === "object" ? (settings.timeout ?? {}) : {};
+  const streams = { liveEvents: options.liveEvents, firstChunkMs, chunkMs, streamRetries, onError };
   // A step may choose another model.
   const prepareStep: Settings["prepareStep"] = async (step) => {
     // An agent that it runs, such as a guardrail, does not speak to the user.
     const prepared = await withHidden(true, () => settings.prepareStep?.(step));
-    const model = durableModel(prepared?.model ?? step.model, run, maxRetries, step.stepNumber, options.liveEvents);
+    const model = durableModel(prepared?.model ?? step.model, run, maxRetries, step.stepNumber, streams);
     return { ...prepared, model };
   };
   wrappers.add(prepareStep);
@@ -106,5 +124,7 @@ function recorded(given: Settings, run: Run, options: DurableOptions): Settings 
     repairToolCall,
     // They happen inside the part, so that no replay repeats their pauses.
     maxRetries: 0,
+    // The AI SDK would count the time that saving takes, and that of a slow reader.
+    ...((firstChunkMs ?? chunkMs) !== undefined && { timeout }),
   };
 }

@@ -8,6 +8,7 @@ import { type Chunk, merged, type SavedChunk, separated } from "./chunks.js";
 import { Relay } from "./relay.js";
 import type { Run } from "./run.js";
 import { pack, unpack } from "./values.js";
+import { mayRetry, type StreamOptions, timed } from "./watch.js";
 
 type Model = ReturnType<typeof wrapLanguageModel>;
 type CallOptions = Parameters<Model["doGenerate"]>[0];
@@ -22,7 +23,7 @@ export function durableModel(
   run: Run,
   maxRetries: number | undefined,
   step: number,
-  liveEvents = false,
+  options: StreamOptions = {},
 ): Model {
   const model = resolveLanguageModel(given);
   const record = <T>(
@@ -85,13 +86,21 @@ export function durableModel(
 
   const stream = (parameters: CallOptions) =>
     new Promise<Streamed>((resolve, reject) => {
-      const relay = new Relay(liveEvents, (stream) => resolve({ stream }));
+      const relay = new Relay(options.liveEvents ?? false, (stream) => resolve({ stream }));
       record<SavedChunk[]>(parameters, async (abortSignal, retry, transcript) => {
-        const failure = await retry(async () => {
-          const { stream } = await model.doStream({ ...parameters, abortSignal });
-          return relay.read(stream, (text) => transcript.write(text));
-        });
-        if (failure) throw failure.error;
+        const attempt = async () => {
+          const request = new AbortController();
+          const signal = AbortSignal.any([abortSignal, request.signal]);
+          const { stream } = await model.doStream({ ...parameters, abortSignal: signal });
+          return relay.read(timed(stream, options, request), (text) => transcript.write(text));
+        };
+        for (let retries = 0; ; retries++) {
+          const failure = await Promise.resolve(retry(attempt)).catch((error: unknown) => ({ error }));
+          if (!failure) break;
+          if (!relay.hasErrorChunk || !(await mayRetry(failure.error, retries, options, abortSignal)))
+            throw failure.error;
+          transcript.restart();
+        }
         const usage = relay.chunks.find((chunk) => chunk.type === "finish")?.usage;
         const id = relay.chunks.flatMap((chunk) => (chunk.type === "response-metadata" && chunk.id) || []).at(-1);
         return { content: relay.chunks, usage, id, response: merged(relay.chunks) };

@@ -36,7 +36,7 @@ export class Relay {
   }
 
   /** Reads one attempt. Throws if it fails before any output, and otherwise returns its failure, if any. */
-  async read(stream: ReadableStream<Chunk>, output: (text: string) => void): Promise<{ error: unknown } | undefined> {
+  async read(stream: AsyncIterable<Chunk>, output: (text: string) => void): Promise<{ error: unknown } | undefined> {
     if (this.#isLive) this.#open();
     // The AI SDK would make up another id and time in each replay.
     this.chunks = [{ type: "response-metadata", id: randomUUID(), timestamp: new Date() }];
@@ -62,6 +62,11 @@ export class Relay {
       return { error };
     }
     return undefined;
+  }
+
+  /** Whether the vendor has reported the last failure in its stream. */
+  get hasErrorChunk(): boolean {
+    return this.#errorChunk !== undefined;
   }
 
   finish(saved: Chunk[]): void {
