@@ -11,6 +11,7 @@ from langchain.agents import AgentState, create_agent
 from langchain.agents.middleware import HumanInTheLoopMiddleware, ModelFallbackMiddleware
 from langchain.agents.structured_output import ToolStrategy
 from langchain.tools import ToolRuntime
+from langchain_core.callbacks import BaseCallbackHandler
 from langchain_core.messages import ToolMessage
 from langchain_openai import ChatOpenAI
 from langgraph._internal._constants import CONFIG_KEY_SEND
@@ -21,6 +22,7 @@ from vendor import BROKEN_MODEL, INPUT_TOKENS, use_tool
 from orchestra import SessionFailed
 from orchestra.adapters.langchain import OrchestraMiddleware, invoke
 from orchestra.adapters.langgraph import OrchestraSaver
+from orchestra.testing import run_handler
 
 
 class State(AgentState):
@@ -113,3 +115,48 @@ def test_what_tools_write_to_channels_stays_and_a_sub_agent_without_the_middlewa
     with kit.session_of(node, client, work, script([["move", {"input": script([kit.lookup("Oslo")])}]])) as session:
         assert session.result(timeout=LIMIT) == "<Oslo>"
     assert session.get().details["usage"]["tokens_in"] == 4 * INPUT_TOKENS
+
+
+async def messages_of(agent, input, config=None):
+    async for message, _ in agent.astream(input, config, stream_mode="messages"):
+        yield type(message).__name__, message.text
+
+
+async def events_of(agent, input, config=None):
+    async for event in agent.astream_events(input, config):
+        yield event["event"], getattr(event["data"].get("chunk"), "text", event["name"])
+
+
+@pytest.mark.parametrize(("read", "kind"), [(messages_of, "AIMessage"), (events_of, "on_chat_model_stream")])
+def test_a_handler_gets_the_same_stream_in_every_run(read, kind, vendor):
+    class Tokens(BaseCallbackHandler):
+        def on_llm_new_token(self, token, **_):
+            tokens.append(token)
+
+    async def ask() -> str:
+        """Asks a model."""
+        return (await model.ainvoke(script("an aside"))).text
+
+    async def handler(task):
+        agent = create_agent(model, [ask], middleware=[OrchestraMiddleware()])
+        runs.append([item async for item in read(agent, {"messages": task.input}, {"callbacks": [Tokens()]})])
+
+    runs, tokens = [], []
+    run_handler(handler, script([["ask", {}]], "the secret is out"))
+    assert len(runs) > 1 and runs[0] == runs[-1] and (kind, "the secret is out") in runs[0]
+    assert [token.strip() for token in tokens if token] == ["an", "aside", "the", "secret", "is", "out"]
+
+
+@pytest.mark.parametrize("is_live", [False, True])
+def test_a_handler_gets_unsaved_text_only_if_it_asks_for_that(is_live, vendor):
+    async def handler(task):
+        agent = create_agent(model, middleware=[OrchestraMiddleware(live_events=is_live)])
+        # Only a live handler can release the end of the answer itself.
+        asyncio.get_running_loop().call_later(LIMIT if is_live else 1, vendor.release, "hold")
+        async for _ in messages_of(agent, {"messages": task.input}):
+            early.append(not vendor.released["hold"].is_set())
+            vendor.release("hold")
+
+    early = []
+    run_handler(handler, script("we hold on"), replay_after_each_part=False)
+    assert early[0] == is_live

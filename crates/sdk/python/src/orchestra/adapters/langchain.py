@@ -27,7 +27,7 @@ from ..durations import Duration
 from ..failure import TaskFailed
 from ..task import Task, current_task
 from ..transcript import hiding
-from . import _approvals, _calls, _changes, _langchain_turns, _objects
+from . import _approvals, _calls, _changes, _langchain_events, _langchain_turns, _objects
 from .langgraph import _models, _nodes, _runs
 
 __all__ = ["OrchestraMiddleware", "invoke"]
@@ -56,21 +56,31 @@ class OrchestraMiddleware(AgentMiddleware[Any, Any, Any]):
     """In a handler, saves each call of the agent's model and tools as a part. Anywhere else it does nothing.
 
     List it last, so that each attempt of another middleware's retries or fallbacks is a part of its own.
+
+    The session's stream, callbacks and tracers get text while a model writes, but `astream` and `astream_events` give
+    the handler each answer whole, once it is saved. With `live_events` it gets chunks at once. It must then only pass
+    them on: if the worker dies, the model answers anew, and what the handler has saved is about another text.
     """
 
     state_schema = _State
+    # For subclasses that do not call `__init__`.
+    live_events = False
+
+    def __init__(self, *, live_events: bool = False) -> None:
+        super().__init__()
+        self.live_events = live_events
 
     async def awrap_model_call(
         self, request: ModelRequest[Any], handler: Callable[[ModelRequest[Any]], Awaitable[ModelResponse[Any]]]
     ) -> ModelResponse[Any]:
         task = _calls.recording_task()
-        return await (handler(request) if task is None else _call_model(task, request, handler))
+        return await (handler(request) if task is None else _call_model(task, request, handler, self.live_events))
 
     async def awrap_tool_call(
         self, request: ToolCallRequest, handler: Callable[[ToolCallRequest], Awaitable[_ToolResult]]
     ) -> _ToolResult:
         task = _calls.recording_task()
-        return await (handler(request) if task is None else _call_tool(task, request, handler))
+        return await (handler(request) if task is None else _call_tool(task, request, handler, self.live_events))
 
     # Threads come to their calls in any order, so only the names tell which result is whose.
 
@@ -80,14 +90,18 @@ class OrchestraMiddleware(AgentMiddleware[Any, Any, Any]):
         if (task := _calls.recording_task()) is None:
             return handler(request)
         _refuse_in_loop()
-        return asyncio.run(_call_model(task, request, lambda same: asyncio.to_thread(handler, same), by_name=True))
+        return asyncio.run(
+            _call_model(task, request, lambda same: asyncio.to_thread(handler, same), self.live_events, by_name=True)
+        )
 
     def wrap_tool_call(
         self, request: ToolCallRequest, handler: Callable[[ToolCallRequest], _ToolResult]
     ) -> _ToolResult:
         if (task := _calls.recording_task()) is None:
             return handler(request)
-        return asyncio.run(_call_tool(task, request, lambda same: asyncio.to_thread(handler, same), by_name=True))
+        return asyncio.run(
+            _call_tool(task, request, lambda same: asyncio.to_thread(handler, same), self.live_events, by_name=True)
+        )
 
 
 async def invoke(
@@ -117,6 +131,7 @@ async def _call_model(
     task: Task,
     request: ModelRequest[Any],
     handler: Callable[[ModelRequest[Any]], Awaitable[ModelResponse[Any]]],
+    is_live: bool,
     by_name: bool = False,
 ) -> ModelResponse[Any]:
     config = get_config()
@@ -128,9 +143,10 @@ async def _call_model(
         raise TaskFailed(text, code="not_supported", permanent=True)
 
     continued = _langchain_turns.with_history(task, request)
+    readers = _langchain_events.Readers(is_live)
 
     async def answer() -> _calls.Answer:
-        with _calls.setting(_tokens, _Tokens()):
+        with _calls.setting(_tokens, _Tokens()), readers.muted():
             response = await handler(continued)
         message = next((one for one in response.result if isinstance(one, AIMessage)), AIMessage(""))
         calls = [_calls.ToolCall(call["id"] or "", call["name"], call["args"]) for call in message.tool_calls]
@@ -147,6 +163,8 @@ async def _call_model(
         saved = await _calls.call_model(task, agent, new, answer, schema_of, by_name=by_name, hosted=hosted)
     answered: ModelResponse[Any] = ModelResponse(*_objects.load(saved))
     _langchain_turns.note(task, request, answered.result)
+    system = [continued.system_message] if continued.system_message else []
+    await readers.tell_answer(request.model.get_name(), [*system, *continued.messages], answered.result)
     return answered
 
 
@@ -163,11 +181,14 @@ async def _call_tool(
     task: Task,
     request: ToolCallRequest,
     handler: Callable[[ToolCallRequest], Awaitable[_ToolResult]],
+    is_live: bool,
     by_name: bool = False,
 ) -> _ToolResult:
+    readers = _langchain_events.Readers(is_live)
+
     async def work() -> Any:
         # Release 0.4 has saved the calls of graphs in a tool without parts for their nodes.
-        with _nodes.in_part(saves_nodes=bool(requested.key)):
+        with _nodes.in_part(saves_nodes=bool(requested.key)), readers.muted():
             return _objects.dump(await _calls.call_tool(task, requested, lambda: handler(request), _models.tool_result))
 
     request = _langchain_turns.with_withdrawal(task, request)
@@ -189,14 +210,23 @@ async def _call_tool(
     # The tools of Deep Agents write to the channels of the graph directly.
     _, writes = _nodes.channels_and_writes(get_config())
     roots = {**_nodes.roots(request.state, request.runtime.context), "writes": writes}
-    with hiding(_models.is_in_hook(get_config().get("metadata"))):
-        result: _ToolResult = _objects.load(await _changes.record(task, part, work, roots))
+    events = readers.events()
+    run = events and await events.on_tool_start({"name": call.name}, str(call.arguments), inputs=call.arguments)
+    try:
+        with hiding(_models.is_in_hook(get_config().get("metadata"))):
+            result: _ToolResult = _objects.load(await _changes.record(task, part, work, roots))
+    except Exception as error:
+        if run:
+            await run.on_tool_error(error, tool_call_id=call.id)
+        raise
     if task.is_trial:
         # A recorded result answers the original's call.
         for message in _tool_messages(result)[-1:]:
             message.tool_call_id = call.id
     if edit is not None:
         _tell(result, call.id, _approvals.notice(edit))
+    if run:
+        await run.on_tool_end(result)
     return result
 
 
