@@ -18,8 +18,9 @@ def choose(text: str, tools: list[str]) -> tuple[str, dict[str, object]]:
 
 
 async def reply(messages: list[ModelMessage], info: AgentInfo) -> AsyncIterator[str | DeltaToolCalls]:
-    last = messages[-1].parts[-1]
-    text = str(getattr(last, "content", ""))
+    # Pydantic AI adds a note of its own when a tool comes or goes.
+    said = [(part, str(getattr(part, "content", ""))) for part in messages[-1].parts]
+    last, text = next((part, text) for part, text in reversed(said) if not text.startswith("<system>"))
     if isinstance(last, ToolReturnPart):
         paragraph = next(line for line in text.splitlines() if line and not line.startswith("#"))
         for word in re.findall(r"\s*\S+", paragraph):

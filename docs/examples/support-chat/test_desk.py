@@ -56,3 +56,11 @@ def test_a_further_message_withdraws_a_refund() -> None:
     assert [approval.value["order"] for approval in chat.withdrawn] == ["1002"]
     assert chat.history == [("Cancel that.", "The request is withdrawn.")]
     assert refunds() == []
+
+
+def test_a_chat_goes_on_after_a_withdrawal() -> None:
+    chat = Chat()
+    for _ in range(2):
+        assert say(COMPLAINT, chat=chat).waiting
+        assert say("Cancel that.", chat=chat).output == "The request is withdrawn."
+    assert len(chat.withdrawn) == 2

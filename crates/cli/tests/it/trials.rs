@@ -69,6 +69,10 @@ async fn an_evaluation_calls_no_tool_and_asks_nobody() {
     assert_ne!(compared["trial"]["tokens"], 0);
     let shown = text(&run(&node, &["eval", "--show", "kind"]));
     assert!(shown.contains("0 of 1 answers have changed"), "{shown}");
+    assert!(text(&run(&node, &["eval", "--show", "rude"])).contains("no evaluation \"rude\""));
+    assert!(text(&run(&node, &["eval", id, "--scorer", "./absent"])).contains("there is no file ./absent"));
+    let unscored = run(&node, &["eval", "--show", "kind", "--scorer", "false"]);
+    assert_eq!(unscored.status.code(), Some(1), "{}", text(&unscored));
 
     let renamed = try_out(&node, id, &json!({"workflow_source": shop("cancel", "Help.").to_string()})).await;
     assert_eq!(findings(&renamed)[0], "missing cancel", "{renamed}");
@@ -245,6 +249,10 @@ async fn a_worker_that_takes_no_trials_gets_none() {
     let id = &handle(&node, &mut worker).await;
     let trial = try_out(&node, id, &json!({"queues": ["desk"]})).await;
     assert_eq!(trial["error"]["code"], "not_supported", "{trial}");
+
+    let unserved = text(&run(&node, &["eval", id, "--queue", "typo", "--budget", "duration=1s"]));
+    assert!(unserved.contains("no worker serves the queue typo"), "{unserved}");
+    assert!(unserved.contains("0 of 0 answers have changed, and 1 trials have not completed"), "{unserved}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -171,7 +171,9 @@ def test_a_later_message_withdraws_a_refund(framework, node, client, vendor, req
     with node.serve(worker):
         first = say(script([refund("7")]))
         questions(client, first, 1)
-        assert say(script([["withdraw_approval", {"number": 1}]])).result(timeout=LIMIT) == "The request is withdrawn."
+        second = say(script([["withdraw_approval", {"number": 1}]]))
+        assert second.result(timeout=LIMIT) == "The request is withdrawn."
+        assert [item.result for item in second.stream() if item.type == "tool_result"] == ["The request is withdrawn."]
         assert "has withdrawn this request" in first.result(timeout=LIMIT)
         say(script("Bye.")).result(timeout=LIMIT)
     assert not vendor.tool_calls

@@ -26,6 +26,8 @@ def test_the_sessions_of_a_key_share_its_budget():
             options = {"budget_key": key, "budget": Budget(tokens=15), "budget_period": timedelta(hours=1)}
             client.submit(queue="ask", input=number, **options).result(timeout=60)
 
+        with pytest.raises(TypeError, match="timedelta"):
+            client.submit(queue="ask", budget_key=key, budget_period="30d")
         with node.serve(worker):
             run(0)
             for number in (1, 2):

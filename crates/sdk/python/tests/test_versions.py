@@ -50,6 +50,8 @@ def test_a_replay_lists_what_new_code_would_repeat_and_runs_nothing(node, orches
     broken.task("desk")(lambda task: task.input["missing"])
     with pytest.raises(TaskFailed, match=session.id):
         asyncio.run(replay(broken, session))
+    with pytest.raises(ValueError, match="nothing was checked"):
+        asyncio.run(replay(Worker(node.url), session))
     assert calls == ["None 0", "None 1"]
 
 

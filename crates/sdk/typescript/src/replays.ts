@@ -38,17 +38,22 @@ interface Page {
  * followed up to its first part without a saved result. Tasks of other queues are left out, as are children.
  *
  * A handle reads the session through its client. Otherwise the worker's URLs and token are used, which then needs the
- * right `sessions.read`. Throws {@link TaskFailed} if a handler fails on the results of a task that has not failed.
+ * right `sessions.read`. Throws {@link TaskFailed} if a handler fails on the results of a task that has not failed,
+ * and a `RangeError` if the worker serves none of the tasks that have results.
  */
 export async function replay(worker: Worker, session: string | { id: string }): Promise<Repeat[]> {
   const id = required(typeof session === "string" ? session : session?.id, "session");
   const { handlers, concurrentWaits, connection } = worker.setup;
   const client = session instanceof SessionHandle ? session.client : new Client(worker.urls, connection);
   try {
-    const repeats: Repeat[] = [];
+    const [repeats, queues] = [[] as Repeat[], new Set<string>()];
     for await (const task of storedTasks(client, id)) {
+      queues.add(task.queue);
       const handler = handlers.get(task.queue);
       if (handler) repeats.push(...(await replayTask(handler, task, concurrentWaits)));
+    }
+    if (queues.size > 0 && queues.isDisjointFrom(handlers)) {
+      throw new RangeError(`nothing was checked: the worker serves none of the queues of ${id}, ${[...queues]}`);
     }
     return repeats;
   } finally {

@@ -34,6 +34,7 @@ test("a replay lists what new code would repeat, and runs nothing", async () => 
   ]);
   const broken = new Worker(node.url).task("replayed", (task) => task.input.missing.field);
   await assert.rejects(replay(broken, session), new RegExp(session.id));
+  await assert.rejects(replay(desk("other", calls, "desk"), session), /nothing was checked/);
   assert.equal(calls.length, 2);
 });
 

@@ -5,6 +5,7 @@ mod report;
 mod scorer;
 
 use std::{
+    cell::Cell,
     path::{Path, PathBuf},
     process::ExitCode,
 };
@@ -145,6 +146,9 @@ impl Change {
 
 pub(crate) async fn eval(args: EvalArgs) -> anyhow::Result<ExitCode> {
     let EvalArgs { ids, label, of, since, status, limit, change, scorer, parallel, show, remote } = args;
+    if let Some(program) = scorer.as_ref().filter(|program| program.components().count() > 1) {
+        ensure!(program.is_file(), "--scorer: there is no file {}", program.display());
+    }
     let client = remote.client()?;
     let (request, fitting) = change.into_request()?;
     let name = show.clone().or_else(|| request.evaluation.clone()).unwrap_or_default();
@@ -165,11 +169,21 @@ pub(crate) async fn eval(args: EvalArgs) -> anyhow::Result<ExitCode> {
     } else {
         ids.into_iter().map(|id| (id, None)).collect()
     };
+    ensure!(
+        !pairs.is_empty() || show.is_none(),
+        "there is no evaluation {name:?}, or its trials are removed"
+    );
     ensure!(!pairs.is_empty(), "no session matches: `orchestra sessions list --trials` shows all");
     if show.is_none() {
         note(&format!("evaluation {}: trying {} sessions", text(&name), pairs.len()));
+        warn_of_unserved(&client, &request.queues).await;
     }
-    let evaluation = Evaluation { client: &client, request: &request, scorer: scorer.as_deref() };
+    let evaluation = Evaluation {
+        client: &client,
+        request: &request,
+        scorer: scorer.as_deref(),
+        lacks_scores: Cell::new(false),
+    };
     let compared = pairs.iter().map(|(original, trial)| evaluation.compare(original, trial.as_deref()));
     let compared: Vec<_> = stream::iter(compared).buffered(parallel.into()).collect().await;
     let (mut comparisons, mut refused) = (Vec::new(), Vec::new());
@@ -186,7 +200,7 @@ pub(crate) async fn eval(args: EvalArgs) -> anyhow::Result<ExitCode> {
     let has_completed = comparisons.iter().all(|one| one.trial.status.0 == SessionStatus::Completed);
     Report::new(name, comparisons).print(&remote);
     refused.iter().for_each(|error| warn(&format!("{error:#}")));
-    Ok(match (refused.is_empty(), has_completed) {
+    Ok(match (refused.is_empty() && !evaluation.lacks_scores.get(), has_completed) {
         (false, _) => ExitCode::FAILURE,
         (true, false) => ExitCode::from(NOT_COMPLETED),
         (true, true) => ExitCode::SUCCESS,
@@ -199,10 +213,22 @@ async fn find(client: &Client, query: &ListQuery) -> anyhow::Result<Vec<Summary>
     Ok(page.sessions)
 }
 
+/// The trials of such a queue wait in silence. A token that may not list queues gets no warning.
+async fn warn_of_unserved(client: &Client, queues: &[String]) {
+    let Ok(list) = client.call(&api::queues::LIST).send().await else { return };
+    let is_served =
+        |name: &String| list.body.queues.iter().any(|queue| queue.queue == *name && queue.workers > 0);
+    for queue in queues.iter().filter(|queue| !is_served(queue)) {
+        warn(&format!("no worker serves the queue {}: its trials wait until one does", text(queue)));
+    }
+}
+
 struct Evaluation<'a> {
     client: &'a Client,
     request: &'a TrialRequest,
     scorer: Option<&'a Path>,
+    /// Whether the scorer has failed for any session.
+    lacks_scores: Cell<bool>,
 }
 
 impl Evaluation<'_> {
@@ -222,6 +248,7 @@ impl Evaluation<'_> {
             // The trial has been paid for, and is still worth showing.
             if let Err(error) = scorer::score(self.client, program, &sessions).await {
                 warn(&format!("{original}: {error:#}"));
+                self.lacks_scores.set(true);
             }
         }
         Ok(Comparison::new(self.get(original).await?, self.get(&trial).await?))

@@ -178,8 +178,12 @@ impl Report {
         let count = self.sessions.len();
         let totals = [self.originals.row("originals", count), self.trials.row("trials", count)];
         table(&["total", "completed", "tokens", "cost", "time", "mean scores"], totals);
-        let changed = self.sessions.iter().filter(|one| !one.same).count();
-        line(format!("\nevaluation {}: {changed} of {count} answers have changed", text(&self.evaluation)));
+        let answered = self.sessions.iter().filter(|one| one.trial.status.0 == SessionStatus::Completed);
+        let (changed, answers) = (answered.filter(|one| !one.same).count(), self.trials.completed);
+        let failed =
+            (answers < count).then(|| format!(", and {} trials have not completed", count - answers));
+        let (name, failed) = (text(&self.evaluation), failed.unwrap_or_default());
+        line(format!("\nevaluation {name}: {changed} of {answers} answers have changed{failed}"));
     }
 }
 

@@ -9,6 +9,8 @@ Duration = float | timedelta
 
 
 def to_seconds(duration: Duration) -> float:
+    if isinstance(duration, str):
+        raise TypeError(f"expected a timedelta or a number of seconds, such as timedelta(days=30), got {duration!r}")
     return duration.total_seconds() if isinstance(duration, timedelta) else duration
 
 

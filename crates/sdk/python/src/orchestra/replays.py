@@ -40,7 +40,8 @@ async def replay(worker: Worker, session: str | Session | SessionHandle | Blocki
     followed up to its first part without a saved result. Tasks of other queues are left out, as are children.
 
     A handle reads the session through its client. Otherwise the worker's URLs and token are used, which then needs the
-    right `sessions.read`. Raises `TaskFailed` if a handler fails on the results of a task that has not failed.
+    right `sessions.read`. Raises `TaskFailed` if a handler fails on the results of a task that has not failed, and
+    `ValueError` if the worker serves none of the tasks that have results.
     """
     id = session if isinstance(session, str) else session.id
     handle = session.aio if isinstance(session, BlockingHandle) else session
@@ -53,10 +54,13 @@ async def replay(worker: Worker, session: str | Session | SessionHandle | Blocki
 
 
 async def _replay(worker: Worker, client: Client, session: str) -> list[Repeat]:
-    repeats = []
+    repeats, queues = [], set()
     async for status, task in _stored_tasks(client, session):
+        queues.add(task.queue)
         if task.queue in worker._handlers:
             repeats += await _replay_task(worker, task, status)
+    if queues and queues.isdisjoint(worker._handlers):
+        raise ValueError(f"nothing was checked: the worker serves none of the queues of {session}, {sorted(queues)}")
     return repeats
 
 

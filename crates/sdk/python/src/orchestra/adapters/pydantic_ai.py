@@ -204,9 +204,13 @@ class OrchestraDurability(durable_exec.BaseDurabilityCapability[AgentDepsT]):
             request.is_taken = True
         token = _request.set(request)
         try:
-            return await super().wrap_tool_execute(ctx, call=call, tool_def=tool_def, args=args, handler=handler)
+            result = await super().wrap_tool_execute(ctx, call=call, tool_def=tool_def, args=args, handler=handler)
         finally:
             _request.reset(token)
+        # This tool is no part, so the next call of the model tells the stream of its result.
+        if request is not None and call.tool_name == _turns.withdraw_approval.__name__ and not request.runs:
+            request.result = str(result)
+        return result
 
     async def before_model_request(
         self, ctx: RunContext[AgentDepsT], request_context: ModelRequestContext
