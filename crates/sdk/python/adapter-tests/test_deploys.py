@@ -12,7 +12,8 @@ import pytest
 from kit import LIMIT, questions, script, wait_until
 from vendor import MODEL, use_tool
 
-from orchestra import replay
+# As a program, this file also runs with the SDK of release 0.4, which lacks `replay`.
+import orchestra
 
 pytestmark = pytest.mark.parametrize("framework", kit.FRAMEWORKS)
 RELEASE_0_4 = "0d3e029b"
@@ -136,8 +137,8 @@ def test_a_renamed_agent_repeats_nothing_and_the_old_code_goes_on(framework, nod
         last = asked(client, session, 900)
     session.approve(**last)
     same, renamed = (release(framework, node.url, queue, name=name) for name in ("desk", "renamed"))
-    assert asyncio.run(replay(same, session)) == []
-    assert [repeat.part for repeat in asyncio.run(replay(renamed, session))] == ["model:renamed"]
+    assert asyncio.run(orchestra.replay(same, session)) == []
+    assert [repeat.part for repeat in asyncio.run(orchestra.replay(renamed, session))] == ["model:renamed"]
     with node.serve(renamed):
         assert session.wait(LIMIT).error["code"] == "code_changed"
     with node.serve(same):

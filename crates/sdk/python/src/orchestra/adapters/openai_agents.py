@@ -225,14 +225,18 @@ def _tool_function(tool: agents.FunctionTool | agents.CustomTool, invoke: _Funct
                 output = invoke(context, arguments)
                 return await output if inspect.isawaitable(output) else output
 
-        async def work() -> Any:
-            assert task is not None, "only a task has parts"
-            output = await _calls.call_tool(task, request, result, lambda output: (output, False))
+        async def shown_and_saved() -> tuple[Any, Any]:
+            output = await result()
             try:
-                return _objects.dump(output)
+                return output, _objects.dump(output)
             except (_objects.Unsavable, RecursionError):
                 # That is all that the model would get of it.
-                return str(output)
+                text = str(output)
+                return text, text
+
+        async def work() -> Any:
+            assert task is not None, "only a task has parts"
+            return (await _calls.call_tool(task, request, shown_and_saved, lambda both: (both[0], False)))[1]
 
         if task is None:
             return await result()
