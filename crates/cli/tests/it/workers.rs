@@ -7,8 +7,8 @@ use std::{
 };
 
 use proto::api::{
-    FromWorker, Heartbeat, Hello, Outcome, Task, ToWorker, from_worker, outcome, to_worker,
-    worker_service_client::WorkerServiceClient,
+    FromWorker, Heartbeat, Hello, Outcome, Save, SavedResult, Task, ToWorker, from_worker, outcome,
+    saved_result, to_worker, worker_service_client::WorkerServiceClient,
 };
 use reqwest::StatusCode;
 use rustix::process::Signal;
@@ -343,6 +343,27 @@ async fn attempt_fails_after_three_lost_workers() {
     let session = node.until(&id, &["completed", "failed"]).await;
     assert_eq!((&session["status"], &session["error"]["code"]), (&json!("failed"), &json!("worker_lost")));
     assert_eq!(of_type(&events(&node, &id).await, "step_redispatched").len(), 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lost_workers_do_not_fail_a_task_that_gets_further() {
+    let node = Fixture::with_node(SHORT_TIMEOUTS).await;
+    let url = format!("http://{}", node.grpc);
+    let mut workflow = one_task();
+    workflow["retry"] = json!({"max_attempts": 1});
+    let id = node.start_inline(&workflow, &json!(7)).await;
+    // Four parts, and then two notes, which are no progress.
+    for (after, name) in (0..).zip(["a", "b", "c", "d", "#set#/1", "#set#/2"]) {
+        let mut worker = Raw::connect(&url, &format!("instance-{after}"), &[]).await;
+        let result = Some(saved_result::Result::OutputJson("1".into()));
+        let results = vec![SavedResult { name: name.into(), result, ..SavedResult::default() }];
+        let save = Save { task: worker.task().await.id, after, results, ..Save::default() };
+        worker.sender.send(FromWorker { message: Some(from_worker::Message::Save(save)) }).await.unwrap();
+        let saved = worker.next().await;
+        assert!(matches!(&saved, to_worker::Message::Saved(saved) if saved.refused.is_none()), "{saved:?}");
+    }
+    assert_eq!(node.until(&id, &["completed", "failed"]).await["error"]["code"], "worker_lost");
+    assert_eq!(of_type(&events(&node, &id).await, "step_redispatched").len(), 5);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -42,7 +42,7 @@ use self::{
 pub use self::{line::Rank, offer::OfferResult};
 use crate::{Delivery, QueueKey, TaskId, Timeouts, delivery::LocalPool, request::request};
 
-/// Number of lost workers at which an attempt fails.
+/// Number of lost workers at which an attempt fails, if none of them has got further than the one before.
 const LOSSES_MAX: u32 = 3;
 /// Number of steps that a change of the leader adds or removes before it lets others have the lock.
 const STEPS_PER_LOCK: usize = 1_024;
@@ -78,7 +78,7 @@ struct State {
     deadlines: VecDeque<Instant>,
     /// Steps that an earlier leader may have assigned. A worker may still reconnect with them.
     unclaimed: BTreeMap<Key, Unclaimed>,
-    /// How often the current attempt lost its worker.
+    /// How often the current attempt has lost its worker since it last saved a part.
     losses: BTreeMap<Key, u32>,
     heartbeats: HashMap<NodeId, Heartbeat>,
 }

@@ -97,6 +97,8 @@ impl Matching {
             }
         };
         let calls: Vec<_> = results.iter().filter_map(|saved| Some(saved.report()?.usage)).collect();
+        // The SDKs save their notes under such names, and may do so anew in every run.
+        let has_advanced = results.iter().any(|saved| !saved.name.starts_with('#'));
         let resolve = ResolveStep {
             session: id.session,
             step: id.step,
@@ -117,6 +119,9 @@ impl Matching {
                 refused("revoked", "the task was given to another worker, or has ended".to_owned())
             }
             Ok(_) => {
+                if has_advanced {
+                    self.state.lock().losses.remove(&key);
+                }
                 // Before the answer, upon which the worker would call the next model.
                 if !calls.is_empty()
                     && Box::pin(self.enforce_budgets(group, id, tenant, unpriced, &calls)).await?
