@@ -12,6 +12,7 @@ use testkit::wait_until;
 use crate::{
     command_line::{run, text},
     fixture::{Fixture, TIMEOUT},
+    roles::token,
     updates::{Worker, desk, question, received, start_with, until_asked},
     workers::WorkerProcess,
 };
@@ -250,7 +251,9 @@ async fn a_worker_that_takes_no_trials_gets_none() {
     let trial = try_out(&node, id, &json!({"queues": ["desk"]})).await;
     assert_eq!(trial["error"]["code"], "not_supported", "{trial}");
 
-    let unserved = text(&run(&node, &["eval", id, "--queue", "typo", "--budget", "duration=1s"]));
+    let root = &token("a", "root");
+    let unserved =
+        text(&run(&node, &["eval", id, "--queue", "typo", "--budget", "duration=1s", "--token", root]));
     assert!(unserved.contains("no worker serves the queue typo"), "{unserved}");
     assert!(unserved.contains("0 of 0 answers have changed, and 1 trials have not completed"), "{unserved}");
 }
