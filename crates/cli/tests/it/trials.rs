@@ -252,10 +252,10 @@ async fn a_worker_that_takes_no_trials_gets_none() {
     assert_eq!(trial["error"]["code"], "not_supported", "{trial}");
 
     let root = &token("a", "root");
-    let unserved =
-        text(&run(&node, &["eval", id, "--queue", "typo", "--budget", "duration=1s", "--token", root]));
+    let evaluate = |queue: &str| text(&run(&node, &["eval", id, "--queue", queue, "--token", root]));
+    let (failed, unserved) = (evaluate("desk"), evaluate("typo"));
+    assert!(failed.contains("0 of 0 answers have changed, and 1 trials have not completed"), "{failed}");
     assert!(unserved.contains("no worker serves the queue typo"), "{unserved}");
-    assert!(unserved.contains("0 of 0 answers have changed, and 1 trials have not completed"), "{unserved}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
