@@ -31,8 +31,28 @@ impl Expected {
     fn is_met_by(&self, answer: &Answer) -> bool {
         match self {
             Self::Status(status) => answer.status == *status,
-            Self::Field(pointer, value) => answer.is_success() && answer.body.pointer(pointer) == Some(value),
+            Self::Field(pointer, value) => {
+                answer.is_success() && answer.body.pointer(pointer).is_some_and(|found| is_same(found, value))
+            }
         }
+    }
+}
+
+/// Fields that the previous release does not send. During an upgrade, a promise and its read may meet different ones.
+const ADDED_FIELDS: [&str; 1] = ["sent_at"];
+
+fn is_same(one: &Value, other: &Value) -> bool {
+    match (one, other) {
+        (Value::Array(one), Value::Array(other)) => {
+            one.len() == other.len() && one.iter().zip(other).all(|(one, other)| is_same(one, other))
+        }
+        (Value::Object(one), Value::Object(other)) => {
+            one.keys().chain(other.keys()).all(|name| match one.get(name).zip(other.get(name)) {
+                Some((one, other)) => is_same(one, other),
+                None => ADDED_FIELDS.contains(&name.as_str()),
+            })
+        }
+        _ => one == other,
     }
 }
 
