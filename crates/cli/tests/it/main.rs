@@ -65,6 +65,7 @@ mod names;
 mod node_removal;
 mod open_files;
 mod operators;
+mod outside;
 mod overload;
 mod ownership;
 mod partial_backup;
