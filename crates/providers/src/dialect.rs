@@ -7,6 +7,7 @@ mod history;
 mod known;
 mod opening;
 mod request;
+mod results;
 mod tools;
 
 use offload::offload;
@@ -60,6 +61,12 @@ pub(crate) enum Change {
     /// The effort is a budget of tokens, or a switch, for models that know no levels.
     EffortAsBudget,
     NoEffort,
+    /// The files in the results of tools are in a message after these.
+    FilesAfterResults,
+    /// Notes replace the files in the results of all turns but the last.
+    NoOldResultFiles,
+    /// Notes replace the files in all results.
+    NoResultFiles,
 }
 
 /// What a change that has proved necessary is remembered for.
@@ -122,10 +129,14 @@ const EFFORT_WORDS: &[&str] = &[
     "support thinking",
     "thinking is not supported",
 ];
+const RESULT_WORDS: &[&str] =
+    &["function response", "functionresponse", "functioncalloutput", ".output", "toolresult", "tool result"];
+/// Every refusal has these. Vendors have too many ways to refuse a file.
+const ANY_WORDS: &[&str] = &[""];
 
 /// The changes in the order in which they are tried, each with the words of a refusal that lead to it, in lower case
 /// and without underscores. Schemas come early, because their refusals quote names that a workflow chose.
-const REMEDIES: [(Change, &[&str]); 28] = [
+const REMEDIES: [(Change, &[&str]); 32] = [
     (Change::EffortAsBudget, EFFORT_WORDS),
     (Change::NoEffort, EFFORT_WORDS),
     (Change::JsonObject, SCHEMA_WORDS),
@@ -149,11 +160,15 @@ const REMEDIES: [(Change, &[&str]); 28] = [
     (Change::NoPastReasoning, &["signature", "thinking", "reasoning", "encrypted"]),
     (Change::NoEncryptedReasoning, &["encrypted", "'include'", "\"include\""]),
     (Change::NoThinking, &["thinking"]),
+    (Change::FilesAfterResults, RESULT_WORDS),
     (Change::JsonObject, VAGUE_WORDS),
     (Change::JsonInPrompt, VAGUE_WORDS),
     (Change::FlatTools, VAGUE_WORDS),
     (Change::PlainTools, VAGUE_WORDS),
     (Change::BareTools, VAGUE_WORDS),
+    (Change::FilesAfterResults, &["invalid argument"]),
+    (Change::NoOldResultFiles, ANY_WORDS),
+    (Change::NoResultFiles, ANY_WORDS),
 ];
 
 impl Change {
@@ -179,8 +194,11 @@ impl Change {
             | Self::NoStream
             | Self::EffortAsBudget
             | Self::NoEffort
+            | Self::FilesAfterResults
             | Self::SystemInPrompt => Scope::Form,
-            Self::NoPastReasoning | Self::NoThinking => Scope::Request,
+            Self::NoPastReasoning | Self::NoThinking | Self::NoOldResultFiles | Self::NoResultFiles => {
+                Scope::Request
+            }
         }
     }
 
@@ -225,6 +243,9 @@ impl Change {
                 "the level of effort was refused, and sent as a budget or a switch for reasoning"
             }
             Self::NoEffort => "effort was refused, and left out",
+            Self::FilesAfterResults => "files in the results of tools were refused, and sent after them",
+            Self::NoOldResultFiles => "the request was refused: the files of earlier results were left out",
+            Self::NoResultFiles => "the request was refused: the files in the results of tools were left out",
         }
     }
 }
@@ -309,7 +330,7 @@ impl Dialect {
                     || drops_parameter && request.relay.is_some())
                     && self.with(*change).body(target, request) != body
             };
-            [&parameter, &text].into_iter().find_map(|text| {
+            [&parameter, &text].into_iter().filter(|text| !text.is_empty()).find_map(|text| {
                 REMEDIES.iter().filter(|(_, words)| names(text, words)).map(|(change, _)| *change).find(helps)
             })
         })

@@ -215,6 +215,13 @@ fn seconds(text: &str) -> Option<Duration> {
     Duration::try_from_secs_f64(text.parse().ok()?).ok()
 }
 
+/// Whether a failure with this code says that a model does not take what the request contains. A request with less in
+/// it may succeed.
+#[must_use]
+pub fn blames_content(code: &str) -> bool {
+    matches!(code, "refused" | "answer_withheld" | "context_exceeded" | crate::UNSUPPORTED_FILE)
+}
+
 impl CallError {
     /// An error that a retry may resolve.
     #[must_use]

@@ -47,7 +47,7 @@ use serde_json::Value;
 pub use breaker::{Breaker, BreakerOptions, BreakerState};
 pub use cache::{CacheOptions, CacheStatus, PendingEntry, Reuse, SharedFuture, SharedStore, SharedValue};
 pub use delta::{Delta, DeltaSink};
-pub use error::retry_after;
+pub use error::{blames_content, retry_after};
 pub use events::{Event, EventParser, StreamError};
 pub use gate::Caller;
 pub use http::{HttpOptions, HttpProvider, check_body};
@@ -162,7 +162,7 @@ impl Turn {
     #[must_use]
     pub fn bytes(&self) -> usize {
         let calls = self.calls.iter().map(|call| call.arguments.len() + text_bytes(&call.vendor_data));
-        let results = self.results.iter().map(|result| result.text.len());
+        let results = self.results.iter().map(ToolResult::billed_bytes);
         self.text.len() + text_bytes(&self.vendor_data) + calls.chain(results).sum::<usize>()
     }
 
@@ -237,10 +237,20 @@ pub struct ToolCall {
 /// The result of a tool call.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ToolResult {
-    /// The text for the model.
+    /// The text for the model, up to the first file.
     pub text: String,
+    /// Pictures and PDFs, and the texts between and after them. A model that cannot read a file gets a note instead.
+    pub rest: Vec<Content>,
     /// Whether the call failed.
     pub failed: bool,
+}
+
+impl ToolResult {
+    /// The size of a text that has about as many tokens.
+    #[must_use]
+    pub fn billed_bytes(&self) -> usize {
+        self.text.len() + self.rest.iter().map(Content::billed_bytes).sum::<usize>()
+    }
 }
 
 /// A provider's answer.

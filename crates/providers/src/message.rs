@@ -79,9 +79,19 @@ impl Request {
         messages.flat_map(|message| &message.content).chain(&self.files)
     }
 
-    /// All its pictures and PDFs, also those of earlier messages.
-    pub(crate) fn attachments(&self) -> impl Iterator<Item = &File> {
+    /// What the results of tools have besides their first texts.
+    fn result_contents(&self) -> impl Iterator<Item = &Content> {
+        self.turns.iter().flat_map(|turn| &turn.results).flat_map(|result| &result.rest)
+    }
+
+    /// The pictures and PDFs that a model has to be able to read: all but those in the results of tools.
+    pub(crate) fn required_files(&self) -> impl Iterator<Item = &File> {
         self.contents().filter_map(Content::file)
+    }
+
+    /// All its pictures and PDFs, also those of earlier messages and in the results of tools.
+    pub(crate) fn attachments(&self) -> impl Iterator<Item = &File> {
+        self.required_files().chain(self.result_contents().filter_map(Content::file))
     }
 
     /// The texts that come before the model's turns.
@@ -98,7 +108,8 @@ impl Request {
             [&turn.text].into_iter().chain(calls).chain(turn.results.iter().map(|result| &result.text))
         });
         let tools = self.tools.iter().map(|tool| &tool.description);
-        self.opening_texts().chain(tools.chain(turns).map(String::as_str))
+        let between_files = self.result_contents().filter_map(Content::text);
+        self.opening_texts().chain(tools.chain(turns).map(String::as_str)).chain(between_files)
     }
 
     /// The size of those texts.

@@ -98,9 +98,13 @@ impl Hash {
     fn turn(&mut self, turn: &Turn) {
         self.text(&json(turn));
         self.number(turn.results.len() as u64);
-        for ToolResult { text, failed } in &turn.results {
+        for ToolResult { text, rest, failed } in &turn.results {
             self.text(text);
-            self.number((*failed).into());
+            // Results without files keep the keys under which nodes of release 0.4 share their answers.
+            self.number(u64::from(*failed) | u64::from(!rest.is_empty()) << 1);
+            if !rest.is_empty() {
+                self.content(rest);
+            }
         }
     }
 }
@@ -124,7 +128,7 @@ mod tests {
     fn request() -> Request {
         let call =
             ToolCall { id: "1".into(), tool: "t".into(), arguments: "{}".into(), vendor_data: json!(null) };
-        let result = ToolResult { text: "r".into(), failed: false };
+        let result = ToolResult { text: "r".into(), ..ToolResult::default() };
         Request {
             provider: "p".into(),
             model: "m".into(),
@@ -139,7 +143,7 @@ mod tests {
 
     #[test]
     fn every_field_that_influences_the_answer_changes_the_key() {
-        let changes: [fn(&mut Request); 22] = [
+        let changes: [fn(&mut Request); 24] = [
             |request| request.effort = Some(Effort::Low),
             |request| request.messages = said("user", "a"),
             |request| request.messages = said("user", "b"),
@@ -158,6 +162,8 @@ mod tests {
             |request| request.turns[0].calls[0].arguments.push(' '),
             |request| request.turns[0].results[0].text.push('x'),
             |request| request.turns[0].results[0].failed = true,
+            |request| request.turns[0].results[0].rest = file("image/png", "a", "QUJD"),
+            |request| request.turns[0].results[0].rest = file("image/png", "a", "QUJE"),
             |request| request.schema = Some(json!({})),
             |request| request.json = true,
             |request| request.max_tokens = 1,

@@ -7,8 +7,11 @@ use std::{borrow::Cow, collections::HashSet};
 
 use serde_json::{Map, Value};
 
-use super::{VendorMessage, opening};
-use crate::{Part, Request, ToolResult, Turn, Wire};
+use super::{
+    Change, Dialect, Target, VendorMessage, opening,
+    results::{PastResult, Results},
+};
+use crate::{Part, Request, Turn, Wire};
 
 /// Introduces the reason why the last answer was unusable.
 const CORRECTION: &str = "Your last answer could not be used: ";
@@ -40,7 +43,7 @@ pub(crate) struct PastCall<'a> {
     /// As JSON text.
     pub(crate) arguments: &'a str,
     pub(crate) vendor_data: &'a Value,
-    pub(crate) result: Cow<'a, ToolResult>,
+    pub(crate) result: PastResult<'a>,
 }
 
 /// A part of an earlier turn, with its content.
@@ -102,14 +105,16 @@ pub(super) fn append_correction(text: &mut String, correction: &str) {
 ///
 /// A correction is appended to the last tool result before it, because some vendors accept nothing between tool results
 /// and the model's next turn.
-pub(super) fn past(wire: Wire, request: &Request, with_reasoning: bool) -> Vec<PastTurn<'_>> {
-    let origin = origin(wire, request);
+pub(super) fn past(target: Target, dialect: Dialect, request: &Request) -> Vec<PastTurn<'_>> {
+    let origin = origin(target.wire, request);
+    let with_reasoning = !dialect.has(Change::NoPastReasoning);
     let mut ids = HashSet::new();
     let mut turns = Vec::with_capacity(request.turns.len());
     for (number, turn) in request.turns.iter().enumerate() {
         let is_own = turn.origin == origin;
         let vendor_data = |value| if is_own && with_reasoning { value } else { &NULL };
         let mut calls = Vec::with_capacity(turn.calls.len());
+        let mut results = Results::new(target, dialect, number + 1 == request.turns.len());
         for (index, call) in turn.calls.iter().enumerate() {
             let given = Some(call.id.as_str()).filter(|id| is_own && !id.is_empty());
             calls.push(PastCall {
@@ -117,16 +122,19 @@ pub(super) fn past(wire: Wire, request: &Request, with_reasoning: bool) -> Vec<P
                 tool: &call.tool,
                 arguments: &call.arguments,
                 vendor_data: vendor_data(&call.vendor_data),
-                result: turn.results.get(index).map_or_else(Cow::default, Cow::Borrowed),
+                result: turn.results.get(index).map(|of| results.write(&call.tool, of)).unwrap_or_default(),
             });
         }
         let correction = request.turns.get(number + 1).map_or(&request.correction, |next| &next.correction);
         if let Some(last) = calls.last_mut().filter(|_| !correction.is_empty()) {
-            append_correction(&mut last.result.to_mut().text, correction);
+            last.result.edit_end(|text| append_correction(text.to_mut(), correction));
         }
         let text = if turn.text.trim().is_empty() { "" } else { &turn.text };
         let vendor_data = vendor_data(&turn.vendor_data);
         let mut later = Vec::new();
+        if !results.moved.is_empty() {
+            later.push(VendorMessage { is_user: true, parts: results.moved });
+        }
         opening::extend(&mut later, &turn.later);
         turns.push(PastTurn { text, vendor_data, calls, later, turn, is_own, with_reasoning });
     }

@@ -101,7 +101,7 @@ fn push<'a>(messages: &mut Vec<VendorMessage<'a>>, is_user: bool, part: VendorPa
 }
 
 /// Appends a paragraph.
-fn join(before: &mut Cow<'_, str>, text: &str) {
+pub(super) fn join(before: &mut Cow<'_, str>, text: &str) {
     let gap = if before.is_empty() || text.starts_with("\n\n") { "" } else { "\n\n" };
     before.to_mut().extend([gap, text]);
 }

@@ -26,6 +26,8 @@ pub(crate) struct Target {
     pub(crate) effort: Option<Effort>,
     pub(crate) prompt_cache: PromptCache,
     pub(crate) prompt_cache_ttl: PromptCacheTtl,
+    pub(crate) refuses_pictures: bool,
+    pub(crate) refuses_pdfs: bool,
 }
 
 impl From<Wire> for Target {
@@ -35,6 +37,8 @@ impl From<Wire> for Target {
             effort: None,
             prompt_cache: PromptCache::default(),
             prompt_cache_ttl: PromptCacheTtl::default(),
+            refuses_pictures: false,
+            refuses_pdfs: false,
         }
     }
 }
@@ -107,7 +111,7 @@ impl<'a> VendorRequest<'a> {
             max_tokens: max_tokens.filter(|_| !dialect.has(Change::DefaultLimit)),
             answer_tokens: caps.fold(max_tokens.unwrap_or(ANSWER_TOKENS), u32::min),
             tools,
-            turns: past(wire, request, !dialect.has(Change::NoPastReasoning)),
+            turns: past(target, dialect, request),
         }
     }
 

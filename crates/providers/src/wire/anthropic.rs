@@ -118,7 +118,7 @@ fn assistant_message(turn: &PastTurn<'_>) -> Value {
 }
 
 fn tool_result(call: &PastCall<'_>) -> Value {
-    json!({"type": "tool_result", "tool_use_id": call.id, "content": call.result.text,
+    json!({"type": "tool_result", "tool_use_id": call.id, "content": call.result.written(part),
         "is_error": call.result.failed})
 }
 

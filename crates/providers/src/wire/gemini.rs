@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use super::{fields, parse};
 use crate::{
-    Effort,
+    Effort, File,
     answer::{self, Answer, Counts, FinishReason, tokens},
     dialect::{Change, PastBlock, PastCall, PastTurn, VendorMessage, VendorPart, VendorRequest},
     relay::{Parameter, ToolChoice},
@@ -81,12 +81,14 @@ fn thinking(effort: Effort, request: &VendorRequest<'_>) -> Value {
     json!({"thinkingLevel": level.name().to_ascii_uppercase()})
 }
 
+fn inline_data(file: &File) -> Value {
+    json!({"inlineData": {"mimeType": file.media_type(), "data": file.placeholder()}})
+}
+
 fn opening_message(message: &VendorMessage<'_>) -> Value {
     let parts = message.parts.iter().map(|part| match part {
         VendorPart::Text(text) => json!({"text": text}),
-        VendorPart::File(file) => {
-            json!({"inlineData": {"mimeType": file.media_type(), "data": file.placeholder()}})
-        }
+        VendorPart::File(file) => inline_data(file),
     });
     let role = if message.is_user { "user" } else { "model" };
     fields([("role", Some(role.into())), ("parts", Some(parts.collect()))])
@@ -123,10 +125,12 @@ fn id(call: &PastCall<'_>) -> Option<Value> {
 
 fn function_response(call: &PastCall<'_>) -> Value {
     let name = if call.result.failed { "error" } else { "output" };
+    let files: Vec<Value> = call.result.files().map(inline_data).collect();
     let response = fields([
         ("id", id(call)),
         ("name", Some(call.tool.into())),
-        ("response", Some(json!({name: call.result.text}))),
+        ("response", Some(json!({name: call.result.text()}))),
+        ("parts", (!files.is_empty()).then(|| files.into())),
     ]);
     json!({"functionResponse": response})
 }

@@ -125,6 +125,14 @@ impl Wire {
         !refused.contains(&file.media_type())
     }
 
+    /// Whether the result of a tool can have files.
+    pub(crate) fn has_files_in_results(self) -> bool {
+        match self {
+            Self::Responses | Self::Anthropic | Self::Gemini | Self::Ollama => true,
+            Self::OpenAi => false,
+        }
+    }
+
     /// Whether streams consist of JSON lines instead of server-sent events.
     pub(crate) fn uses_json_lines(self) -> bool {
         match self {

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use super::{add, fields, functions};
 use crate::{
-    Effort,
+    Effort, File,
     answer::{Answer, Call, Counts, Cutting, FinishReason, tokens},
     dialect::{Change, PastTurn, VendorMessage, VendorPart, VendorRequest},
     relay::Parameter,
@@ -83,8 +83,13 @@ fn turn(turn: &PastTurn<'_>) -> Vec<Value> {
     add(&mut message, turn.vendor_data);
     let results = turn.calls.iter();
     let results = results.map(|call| {
-        json!({"role": "tool", "tool_name": call.tool, "tool_call_id": call.id,
-             "content": call.result.text})
+        let images: Vec<String> = call.result.files().map(File::placeholder).collect();
+        let mut result = json!({"role": "tool", "tool_name": call.tool, "tool_call_id": call.id,
+             "content": call.result.text()});
+        if !images.is_empty() {
+            result["images"] = images.into();
+        }
+        result
     });
     [message].into_iter().chain(results).chain(turn.later.iter().map(opening_message)).collect()
 }

@@ -96,7 +96,7 @@ fn turn(turn: &PastTurn<'_>, dialect: Dialect) -> Vec<Value> {
     }
     let results = turn.calls.iter();
     let results =
-        results.map(|call| json!({"role": "tool", "tool_call_id": call.id, "content": call.result.text}));
+        results.map(|call| json!({"role": "tool", "tool_call_id": call.id, "content": call.result.text()}));
     [message].into_iter().chain(results).collect()
 }
 

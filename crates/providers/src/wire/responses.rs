@@ -88,7 +88,7 @@ fn turn(turn: &PastTurn<'_>) -> Vec<Value> {
     let results = turn
         .calls
         .iter()
-        .map(|call| json!({"type": "function_call_output", "call_id": call.id, "output": call.result.text}));
+        .map(|call| json!({"type": "function_call_output", "call_id": call.id, "output": call.result.written(part)}));
     items.chain(results).collect()
 }
 

@@ -156,7 +156,8 @@ fn expected_messages(wire: Wire) -> Value {
 }
 
 pub(crate) fn results() -> Vec<ToolResult> {
-    vec![ToolResult { text: "sent".into(), failed: false }, ToolResult { text: "gone".into(), failed: true }]
+    let result = |text: &str, failed| ToolResult { text: text.into(), failed, ..ToolResult::default() };
+    vec![result("sent", false), result("gone", true)]
 }
 
 /// The messages after the system prompt and the first user message.
