@@ -32,7 +32,7 @@ use serde_json::Value;
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Extensions, Request, Status, Streaming, transport::Channel};
 
-use crate::starter::Starter;
+use crate::{TokenSource, starter::Starter};
 
 /// How long one request waits for the end of a session, in milliseconds.
 const WAIT_MS: u32 = 60_000;
@@ -109,6 +109,13 @@ impl Client {
         Ok(Self { starter: Arc::new(Starter::with_token(channel, token)?), keys: Arc::default() })
     }
 
+    /// The same for tokens that expire. A call whose token is refused is made once more with the next one. A stream
+    /// ends with its token: go on after its last item.
+    #[must_use]
+    pub fn with_token_source(channel: Channel, source: TokenSource) -> Self {
+        Self { starter: Arc::new(Starter::with_token_source(channel, source)), keys: Arc::default() }
+    }
+
     /// Starts a session. A request without an idempotency key gets a random one, so that it can be repeated.
     ///
     /// # Errors
@@ -148,7 +155,8 @@ impl Client {
         let body_json = body.map(Value::to_string).unwrap_or_default();
         let call =
             CallHttpRequest { method: method.into(), path: path.into(), body_json, ..Default::default() };
-        let response = self.service().call_http(self.request(call)).await?.into_inner();
+        let send = || async { self.service().call_http(self.request(call.clone())).await };
+        let response = self.starter.authorized(true, send).await?.into_inner();
         let json = if response.body_json.is_empty() { "null" } else { &response.body_json };
         if response.status < 400 {
             return Ok(serde_json::from_str(json)?);
@@ -166,12 +174,17 @@ impl Client {
         Ok(started)
     }
 
+    /// Makes a call that is safe to repeat.
+    async fn call<T, F: Future<Output = tonic::Result<T>>>(&self, send: impl Fn() -> F) -> Result<T, Error> {
+        repeat(|| self.starter.authorized(true, &send)).await
+    }
+
     fn service(&self) -> SessionServiceClient<Channel> {
         self.starter.client.clone()
     }
 
     fn request<T>(&self, message: T) -> Request<T> {
-        Request::from_parts(self.starter.metadata.clone(), Extensions::new(), message)
+        Request::from_parts(self.starter.metadata(), Extensions::new(), message)
     }
 }
 
@@ -216,7 +229,7 @@ impl Session {
                 return Err(Error::Ended { id: id.clone(), error });
             }
             let wait = || client.request(WaitSessionRequest { id: id.clone(), wait_ms: WAIT_MS });
-            state = repeat(|| async { client.service().wait_session(wait()).await }).await?.into_inner();
+            state = client.call(|| async { client.service().wait_session(wait()).await }).await?.into_inner();
         }
         if state.output_url.is_empty() {
             return Ok(serde_json::from_str(&state.output_json)?);
@@ -230,7 +243,7 @@ impl Session {
             }
             Ok(json)
         };
-        Ok(serde_json::from_slice(&repeat(read).await?)?)
+        Ok(serde_json::from_slice(&client.call(read).await?)?)
     }
 
     /// Its events from the number `from_seq` on, until it ends. If the stream breaks, go on after the last one.
@@ -241,7 +254,11 @@ impl Session {
     pub async fn events(&self, from_seq: u64) -> Result<Streaming<Event>, Error> {
         let request =
             || self.client.request(StreamEventsRequest { id: self.id.clone(), from_seq, follow: true });
-        Ok(repeat(|| async { self.client.service().stream_events(request()).await }).await?.into_inner())
+        Ok(self
+            .client
+            .call(|| async { self.client.service().stream_events(request()).await })
+            .await?
+            .into_inner())
     }
 
     /// What its agents and workers write, until it ends: from the beginning, or after the item with this id.
@@ -253,7 +270,7 @@ impl Session {
         let message = StreamSessionRequest { id: self.id.clone(), after: after.unwrap_or_default().into() };
         let open =
             || async { self.client.service().stream_session(self.client.request(message.clone())).await };
-        Ok(repeat(open).await?.into_inner())
+        Ok(self.client.call(open).await?.into_inner())
     }
 
     /// Sends it a signal, once.
@@ -267,7 +284,7 @@ impl Session {
             SignalSessionRequest { id, name: name.into(), payload_json, idempotency_key: random_key() };
         let send =
             || async { self.client.service().signal_session(self.client.request(message.clone())).await };
-        repeat(send).await.map(drop)
+        self.client.call(send).await.map(drop)
     }
 
     /// Decides the approval or question whose `step` the inbox shows, or else the only one that waits.
@@ -306,7 +323,7 @@ impl Session {
         };
         let send =
             || async { self.client.service().approve_step(self.client.request(message.clone())).await };
-        repeat(send).await.map(drop)
+        self.client.call(send).await.map(drop)
     }
 
     /// Cancels it, with its children.
@@ -322,7 +339,7 @@ impl Session {
         };
         let send =
             || async { self.client.service().cancel_session(self.client.request(message.clone())).await };
-        repeat(send).await.map(drop)
+        self.client.call(send).await.map(drop)
     }
 }
 

@@ -32,9 +32,11 @@
 
 pub mod client;
 pub mod starter;
+mod token;
 pub mod worker;
 
 pub use proto::api;
+pub use token::{TokenError, TokenSource};
 
 /// Has `cargo test` compile the examples of the README.
 #[cfg(doctest)]

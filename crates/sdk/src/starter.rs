@@ -23,7 +23,7 @@
 //! # }
 //! ```
 //!
-//! - **Invariant:** a start is sent at most once. Only its caller knows whether it is safe to repeat.
+//! - **Invariant:** a start without a key is sent at most once. Only its caller knows whether it is safe to repeat.
 //! - **Not here:** TLS, keepalive and the choice of a node, which are settings of the channel.
 
 use std::sync::Arc;
@@ -42,6 +42,8 @@ use tokio::{
 };
 use tonic::{Code, Extensions, Request, Result, Status, metadata::MetadataMap, transport::Channel};
 
+use crate::{TokenSource, token::authorization};
+
 /// Maximum unanswered starts. A node accepts no more on a stream.
 const IN_FLIGHT_MAX: usize = 1_024;
 /// Room for the unanswered starts, for abandoning each, and for as many that were answered as they were abandoned.
@@ -59,7 +61,9 @@ const RESPONSE_BYTES_MAX: usize = 17 << 20;
 #[derive(Debug)]
 pub struct Starter {
     pub(crate) client: SessionServiceClient<Channel>,
-    pub(crate) metadata: MetadataMap,
+    /// Has the token, which a source replaces.
+    metadata: Mutex<MetadataMap>,
+    source: Option<TokenSource>,
     link: Mutex<Option<Link>>,
 }
 
@@ -68,7 +72,7 @@ impl Starter {
     #[must_use]
     pub fn new(channel: Channel) -> Self {
         let client = SessionServiceClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX);
-        Self { client, metadata: MetadataMap::new(), link: Mutex::default() }
+        Self { client, metadata: Mutex::default(), source: None, link: Mutex::default() }
     }
 
     /// The same for a cluster that requires a bearer token.
@@ -77,13 +81,49 @@ impl Starter {
     ///
     /// The token is not a valid header value.
     pub fn with_token(channel: Channel, token: &str) -> Result<Self> {
-        let value = tonic::metadata::AsciiMetadataValue::try_from(format!("Bearer {token}"));
-        let mut value =
-            value.map_err(|_| Status::invalid_argument("the token is not a valid header value"))?;
-        value.set_sensitive(true);
-        let mut starter = Self::new(channel);
-        starter.metadata.insert("authorization", value);
+        let starter = Self::new(channel);
+        starter.set_token(token)?;
         Ok(starter)
+    }
+
+    /// The same for tokens that expire. A start whose token is refused is sent once more with the next one, if it has
+    /// an idempotency key.
+    #[must_use]
+    pub fn with_token_source(channel: Channel, source: TokenSource) -> Self {
+        Self { source: Some(source), ..Self::new(channel) }
+    }
+
+    fn set_token(&self, token: &str) -> Result<()> {
+        let value = authorization(token);
+        let value = value.ok_or_else(|| Status::invalid_argument("the token is not a valid header value"))?;
+        self.metadata.lock().insert("authorization", value);
+        Ok(())
+    }
+
+    /// The headers of a call.
+    pub(crate) fn metadata(&self) -> MetadataMap {
+        self.metadata.lock().clone()
+    }
+
+    /// Sends a request with the current token of the source, and if that is refused and `may_repeat`, with the next.
+    pub(crate) async fn authorized<T, F: Future<Output = Result<T>>>(
+        &self,
+        mut may_repeat: bool,
+        send: impl Fn() -> F,
+    ) -> Result<T> {
+        let Some(source) = &self.source else { return send().await };
+        loop {
+            let token = source.get().await?;
+            self.set_token(&token)?;
+            let refused = match send().await {
+                Err(status) if status.code() == Code::Unauthenticated => status,
+                result => return result,
+            };
+            source.forget(&token).await;
+            if !std::mem::take(&mut may_repeat) {
+                return Err(refused);
+            }
+        }
     }
 
     /// Starts a session.
@@ -109,15 +149,25 @@ impl Starter {
         request: StartSessionRequest,
         traceparent: String,
     ) -> Result<StartSessionResponse> {
+        if self.source.is_none() {
+            return self.start_once(request, traceparent).await;
+        }
+        // A stream that ends with its token may have started the session before.
+        let may_repeat = !request.idempotency_key.is_empty();
+        Box::pin(self.authorized(may_repeat, || self.start_once(request.clone(), traceparent.clone()))).await
+    }
+
+    async fn start_once(
+        &self,
+        request: StartSessionRequest,
+        traceparent: String,
+    ) -> Result<StartSessionResponse> {
         // The longest tag, until the stream assigns one.
         let request =
             StartSessionsRequest { tag: u64::MAX, start: Some(request), traceparent, ..Default::default() };
         if request.encoded_len() > REQUEST_BYTES_MAX {
-            let mut call = Request::from_parts(
-                self.metadata.clone(),
-                Extensions::new(),
-                request.start.unwrap_or_default(),
-            );
+            let mut call =
+                Request::from_parts(self.metadata(), Extensions::new(), request.start.unwrap_or_default());
             if let Some(parent) = request.traceparent.parse().ok().filter(|_| !request.traceparent.is_empty())
             {
                 call.metadata_mut().insert("traceparent", parent);
@@ -132,7 +182,7 @@ impl Starter {
     fn send(&self, request: StartSessionsRequest) -> Result<Sent> {
         let mut link = self.link.lock();
         link.take_if(|link| link.pending.lock().is_err());
-        link.get_or_insert_with(|| Link::open(self.client.clone(), self.metadata.clone())).send(request)
+        link.get_or_insert_with(|| Link::open(self.client.clone(), self.metadata())).send(request)
     }
 }
 

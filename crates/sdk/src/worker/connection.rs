@@ -20,15 +20,17 @@ use tokio::{
     time::Instant,
 };
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Streaming, metadata::AsciiMetadataValue, transport::Endpoint};
+use tonic::{Streaming, transport::Endpoint};
 
 use super::{
     Error, Failure, HandlerMessage, Identity, Options, Task,
+    bearer::Bearer,
     cache::{self, Cache},
     driver::Parts,
     endpoint::endpoint,
     late::LateSaves,
 };
+use crate::token::authorization;
 
 /// The pauses between attempts to connect, before their jitter.
 const BACKOFF: ExponentialBuilder = ExponentialBuilder::new()
@@ -47,6 +49,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(30);
 pub(super) struct Worker<H> {
     options: Options,
     identity: Identity,
+    bearer: Bearer,
     instance: String,
     handler: Arc<H>,
     /// With the run of its handler, once a task has all its saved results.
@@ -95,6 +98,7 @@ where
         let (sender, messages) = mpsc::channel(options.capacity as usize + OUTGOING_LEN);
         let instance = format!("{:032x}", rand::random::<u128>());
         Ok(Self {
+            bearer: Bearer::new(options.token.clone(), identity.token_source.clone()),
             options,
             identity,
             instance,
@@ -155,6 +159,7 @@ where
         let Some((mut incoming, welcome)) = opened else { return Ok(End::Broken) };
         tracing::info!(endpoint = %endpoint.uri(), "connected");
         self.unreachable.clear();
+        self.bearer.note_accepted();
         self.update_endpoints(endpoint, &welcome.endpoints);
         let lease = Duration::from_millis(u64::from(welcome.lease_ms).max(100));
         let outcomes = self.unrecorded.values().cloned().map(from_worker::Message::Outcome);
@@ -310,6 +315,10 @@ where
         send: &mpsc::Sender<FromWorker>,
         outgoing: mpsc::Receiver<FromWorker>,
     ) -> Result<Option<(Streaming<ToWorker>, Welcome)>, Error> {
+        let token = self.bearer.token().await;
+        let Ok(token) = token.inspect_err(|error| self.log_unreachable(endpoint, error)) else {
+            return Ok(None);
+        };
         let channel = match endpoint.connect().await {
             Ok(channel) => channel,
             Err(error) => {
@@ -335,17 +344,15 @@ where
         let _ = send.send(message(from_worker::Message::Hello(hello))).await;
         let split = |message: FromWorker| stream::iter(pieces::split(message, PIECE_BYTES_MAX));
         let mut request = tonic::Request::new(ReceiverStream::new(outgoing).flat_map(split));
-        if let Some(token) = &self.options.token {
-            let value = AsciiMetadataValue::try_from(format!("Bearer {token}"));
-            let value = value.map_err(|_| Error::Refused("the token is not a valid header value".into()))?;
+        if let Some(token) = token {
+            let value = authorization(&token)
+                .ok_or_else(|| Error::Refused("the token is not a valid header value".into()))?;
             request.metadata_mut().insert("authorization", value);
         }
         let response = match WorkerServiceClient::new(channel).work(request).await {
             Ok(response) => response,
             Err(status) => {
-                use tonic::Code::{InvalidArgument, PermissionDenied, Unauthenticated, Unimplemented};
-                let refused = [InvalidArgument, PermissionDenied, Unauthenticated, Unimplemented];
-                if refused.contains(&status.code()) {
+                if self.bearer.is_final(&status).await {
                     return Err(Error::Refused(status.message().to_owned()));
                 }
                 self.log_unreachable(endpoint, &status);

@@ -12,6 +12,7 @@
 //!   change.
 //! - **Not here:** what the tasks do.
 
+mod bearer;
 mod cache;
 mod connection;
 mod driver;
@@ -41,6 +42,7 @@ pub use self::{
     parts::Part,
     waits::{Answer, Child, Decision},
 };
+use crate::TokenSource;
 
 /// Maximum size of a progress report. The cluster keeps no more.
 const PROGRESS_BYTES_MAX: usize = 1 << 10;
@@ -71,6 +73,8 @@ pub struct Identity {
     pub certificate: Option<ClientCertificate>,
     /// The version of its code. A session stays with the version that got its first task of a queue.
     pub version: Option<String>,
+    /// Gives tokens that expire, in place of [`Options::token`]. Running tasks go on with the next one.
+    pub token_source: Option<TokenSource>,
 }
 
 /// The certificate with which a client authenticates, for https URLs.
@@ -197,10 +201,10 @@ where
     H: Fn(Task) -> F + Send + Sync + 'static,
     F: Future<Output = Result<Value, Failure>> + Send + 'static,
 {
-    run_as(options, Identity { certificate, version: None }, handler, stop).await
+    run_as(options, Identity { certificate, ..Identity::default() }, handler, stop).await
 }
 
-/// Like [`run`], for a worker with a version or a certificate.
+/// Like [`run`], for a worker with a version, a certificate or tokens that expire.
 ///
 /// # Errors
 ///

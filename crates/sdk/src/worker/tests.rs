@@ -58,6 +58,9 @@ impl WorkerService for Accept {
         &self,
         request: Request<Streaming<FromWorker>>,
     ) -> Result<Response<Self::WorkStream>, Status> {
+        if request.metadata().get("authorization").is_some_and(|value| value == "Bearer expired") {
+            return Err(Status::unauthenticated("the token has expired"));
+        }
         let (outgoing, messages) = mpsc::channel(16);
         let connection = Connection { incoming: request.into_inner(), outgoing };
         self.0.send(connection).await.map_err(|_| Status::unavailable("the test has ended"))?;
@@ -120,6 +123,23 @@ fn endpoints_must_be_http_urls() {
         assert!(refused.is_err_and(|error| error.contains("http://127.0.0.1:7101")), "{url:?}");
     }
     assert!(endpoint("http://127.0.0.1:7101", &options, None).is_ok());
+}
+
+#[tokio::test]
+async fn a_refused_token_is_renewed_once_and_a_failed_source_is_asked_again() {
+    let run = |url: &str, tokens: Vec<Result<&'static str, &'static str>>| {
+        let tokens = parking_lot::Mutex::new(tokens.into_iter());
+        let next =
+            move || std::future::ready(tokens.lock().next().unwrap_or(Ok("expired")).map(str::to_owned));
+        let identity = Identity { token_source: Some(TokenSource::from_fn(next)), ..Identity::default() };
+        tokio::spawn(run_as(options(url), identity, |_: Task| pending::<Result<Value, Failure>>(), pending()))
+    };
+    let mut node = Node::start().await;
+    let worker = run(&node.url, vec![Ok("expired"), Err("the issuer is away"), Ok("valid")]);
+    node.accept().await;
+    worker.abort();
+    let refused = timeout(LIMIT, run(&node.url, Vec::new())).await.unwrap().unwrap();
+    assert!(matches!(refused, Err(Error::Refused(_))), "{refused:?}");
 }
 
 #[tokio::test]
