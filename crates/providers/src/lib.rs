@@ -54,7 +54,7 @@ pub use http::{HttpOptions, HttpProvider, check_body};
 pub use message::{Content, File, InvalidMessage, Message, Role, parse_files, parse_messages};
 pub use prices::{Billing, NO_PRICE, Price, Prices, Tariff, check_vendor};
 pub use proxy::Route;
-pub use relay::{InvalidParameter, Relay, UNSUPPORTED_PARAMETER, parse_chat, parse_texts};
+pub use relay::{InvalidParameter, Relay, UNSUPPORTED_PARAMETER, is_hint, parse_chat, parse_texts};
 pub use router::{
     Answer, CallObserver, FinishedCall, FinishedEmbedding, Link, Lookup, ProviderOptions, ProviderStatus,
     Router, RouterError, RouterOptions,

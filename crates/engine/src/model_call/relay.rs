@@ -17,6 +17,8 @@ pub(super) struct AnswerConstraints {
     is_json: bool,
     schema: Option<Value>,
     strict_tools: Vec<Tool>,
+    /// Not every vendor can be told to make only one call. The model makes the others again in its next answer.
+    calls_max: usize,
 }
 
 impl AnswerConstraints {
@@ -25,7 +27,9 @@ impl AnswerConstraints {
             request.relay.as_ref().is_some_and(|relay| relay.strict_tools.contains(&tool.name))
         };
         let strict_tools = request.tools.iter().filter(is_strict).cloned().collect();
-        Self { is_json: request.json, schema: request.schema.clone(), strict_tools }
+        let is_serial = request.relay.as_ref().is_some_and(|relay| relay.is_serial);
+        let calls_max = if is_serial { 1 } else { usize::MAX };
+        Self { is_json: request.json, schema: request.schema.clone(), strict_tools, calls_max }
     }
 }
 
@@ -69,7 +73,7 @@ pub(super) async fn message(
         return completed(json!({"content": content, "finish_reason": finish_reason}).to_string().into());
     };
     let mut calls = Vec::with_capacity(turn.calls.len());
-    for (index, call) in turn.calls.iter().enumerate() {
+    for (index, call) in turn.calls.iter().take(constraints.calls_max).enumerate() {
         if let Some(tool) = constraints.strict_tools.iter().find(|tool| tool.name == call.tool) {
             validation::check_arguments(job, call, &tool.arguments).await?;
         }

@@ -19,9 +19,13 @@ pub(super) fn read(messages: Value, request: &mut Request) -> Parsed<()> {
             add_result(given, &path, request.turns.last_mut())?;
         } else if has_tools && given["role"] == "assistant" && given["tool_calls"].get(0).is_some() {
             let calls = calls(&given["tool_calls"].take(), &path)?;
-            let text = if given["content"].is_null() { String::new() } else { text(given, &path)? };
+            let text = if given["content"].is_null() {
+                String::new()
+            } else {
+                joined(&message(given, &path)?.content)
+            };
             // A call whose result is missing has failed.
-            let results = vec![ToolResult { text: String::new(), failed: true }; calls.len()];
+            let results = vec![ToolResult { failed: true, ..ToolResult::default() }; calls.len()];
             request.turns.push(Turn { text, calls, results, ..Turn::default() });
         } else {
             let message = message(given, &path)?;
@@ -44,15 +48,8 @@ pub(super) fn read(messages: Value, request: &mut Request) -> Parsed<()> {
 
 /// Refuses the parts of a message that no model would see.
 fn check_effects(message: &Value, path: &str) -> Parsed<()> {
-    if let Some(name) = ["audio", "function_call"].into_iter().find(|name| !message[name].is_null()) {
-        return Err(InvalidParameter::unsupported(&format!("{path}.{name}")));
-    }
-    let has_detail =
-        |part: &Value| part["image_url"]["detail"].as_str().is_some_and(|detail| detail != "auto");
-    let found = message["content"].as_array().and_then(|parts| parts.iter().position(has_detail));
-    found.map_or(Ok(()), |part| {
-        Err(InvalidParameter::unsupported(&format!("{path}.content[{part}].image_url.detail")))
-    })
+    let found = ["audio", "function_call"].into_iter().find(|name| !message[name].is_null());
+    found.map_or(Ok(()), |name| Err(InvalidParameter::unsupported(&format!("{path}.{name}"))))
 }
 
 fn message(given: Value, path: &str) -> Parsed<Message> {
@@ -65,10 +62,8 @@ fn message(given: Value, path: &str) -> Parsed<Message> {
     Ok(message)
 }
 
-/// The text of a message that can have no files.
-fn text(mut given: Value, path: &str) -> Parsed<String> {
-    given["role"] = "assistant".into();
-    Ok(message(given, path)?.content.iter().filter_map(Content::text).collect::<Vec<_>>().join("\n\n"))
+fn joined(content: &[Content]) -> String {
+    content.iter().filter_map(Content::text).collect::<Vec<_>>().join("\n\n")
 }
 
 fn calls(given: &Value, path: &str) -> Parsed<Vec<ToolCall>> {
@@ -85,7 +80,7 @@ fn calls(given: &Value, path: &str) -> Parsed<Vec<ToolCall>> {
     given.as_array().into_iter().flatten().enumerate().map(call).collect()
 }
 
-fn add_result(given: Value, path: &str, turn: Option<&mut Turn>) -> Parsed<()> {
+fn add_result(mut given: Value, path: &str, turn: Option<&mut Turn>) -> Parsed<()> {
     let result = turn.filter(|turn| turn.later.is_empty()).and_then(|turn| {
         let mut pairs = turn.calls.iter().zip(&mut turn.results);
         pairs.find(|(call, result)| result.failed && given["tool_call_id"] == call.id)
@@ -94,6 +89,10 @@ fn add_result(given: Value, path: &str, turn: Option<&mut Turn>) -> Parsed<()> {
         let reason = "expected the id of a call without a result in the assistant's last message";
         return Err(InvalidParameter::wrong(&format!("{path}.tool_call_id"), reason));
     };
-    *result = ToolResult { text: text(given, path)?, failed: false };
+    // Only the user's messages may have files. `name` is the tool's here.
+    (given["role"], given["name"]) = ("user".into(), Value::Null);
+    let mut content = message(given, path)?.content;
+    let rest = content.split_off(content.iter().take_while(|part| part.text().is_some()).count());
+    *result = ToolResult { text: joined(&content), rest, failed: false };
     Ok(())
 }

@@ -1,19 +1,24 @@
 //! Requests that a client has written in OpenAI's format, and that go to a vendor of any wire format.
 
+mod hints;
 mod history;
 mod parse;
+mod tokens;
 
 use serde::Serialize;
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
-pub use self::parse::{parse_chat, parse_texts};
+pub use self::{
+    hints::is_hint,
+    parse::{parse_chat, parse_texts},
+};
 use crate::{CallError, Wire};
 
 /// The failure code of a request with a parameter that is not supported.
 pub const UNSUPPORTED_PARAMETER: &str = "unsupported_parameter";
 
 /// What only a client's own request has. The client gets the answer as it is, also if that is empty or truncated, and
-/// none of its parameters is left out to please a vendor.
+/// only its hints are left out to please a vendor.
 #[derive(Debug, Clone, PartialEq, Default, Serialize)]
 pub struct Relay {
     top_p: Option<f64>,
@@ -23,9 +28,12 @@ pub struct Relay {
     frequency_penalty: Option<f64>,
     tool_choice: Option<ToolChoice>,
     /// Whether the model may call only one tool in an answer.
-    is_serial: bool,
+    pub is_serial: bool,
     /// The tools whose arguments have to satisfy their schemas.
     pub strict_tools: Vec<String>,
+    /// What a vendor gets if it takes it, by the names that chat completions have.
+    #[serde(serialize_with = "hints::serialize_verbosity", skip_serializing_if = "hints::lack_verbosity")]
+    pub(crate) hints: Map<String, Value>,
 }
 
 /// How the model's choice of tools is restricted.
@@ -54,7 +62,7 @@ impl Relay {
     ///
     /// # Errors
     ///
-    /// The wire format has no place for one of them.
+    /// The wire format has no place for one that decides what the answer means.
     pub(crate) fn write(&self, wire: Wire, body: &mut Value) -> Result<(), CallError> {
         let parameters = [
             self.top_p.map(Parameter::TopP),
@@ -66,7 +74,7 @@ impl Relay {
             self.is_serial.then_some(Parameter::SerialCalls(self.tool_choice.as_ref())),
         ];
         for parameter in parameters.into_iter().flatten() {
-            if !wire.set_parameter(body, parameter) {
+            if !wire.set_parameter(body, parameter) && parameter.is_binding() {
                 let (name, wire) = (parameter.name(), wire.name());
                 let message = format!("{name}: the wire format {wire} has no such parameter");
                 return Err(CallError::permanent(UNSUPPORTED_PARAMETER, message));
@@ -77,6 +85,12 @@ impl Relay {
 }
 
 impl Parameter<'_> {
+    /// Whether an answer is wrong without it. Those of sampling only make some answers more likely, and calls after the
+    /// first one can be taken out of the answer.
+    fn is_binding(self) -> bool {
+        matches!(self, Self::Stop(_) | Self::ToolChoice(_))
+    }
+
     /// Its name in the client's request.
     pub(crate) fn name(self) -> &'static str {
         match self {
@@ -148,36 +162,84 @@ mod tests {
     const WIRES: [Wire; 5] = [Wire::OpenAi, Wire::Responses, Wire::Anthropic, Wire::Gemini, Wire::Ollama];
 
     #[test]
-    fn every_parameter_changes_the_request_or_is_refused_by_name() {
+    fn a_parameter_that_a_wire_format_lacks_is_refused_by_name_only_if_it_binds() {
         let parameters = json!({"top_p": 0.5, "stop": "END", "seed": 7, "presence_penalty": 1, "frequency_penalty": 1,
             "tool_choice": "required", "parallel_tool_calls": false});
         for (name, value) in parameters.as_object().unwrap() {
             let relay = parse_chat(chat(json!({name: value}))).unwrap().relay.unwrap();
             for wire in WIRES {
                 let mut body = json!({});
+                let binds = ["stop", "tool_choice"].contains(&name.as_str());
                 match relay.write(wire, &mut body) {
-                    Ok(()) => assert_ne!(body, json!({}), "{name} for {wire:?}"),
-                    Err(error) => assert!(wire != Wire::OpenAi && error.message.starts_with(name), "{error}"),
+                    Ok(()) if binds || wire == Wire::OpenAi => {
+                        assert_ne!(body, json!({}), "{name} for {wire:?}")
+                    }
+                    Ok(()) => {}
+                    Err(error) => assert!(binds && error.message.starts_with(name), "{error}"),
                 }
             }
         }
     }
 
     #[test]
-    fn mistakes_and_unsupported_parameters_are_named() {
+    fn hints_change_nothing_and_only_verbosity_tells_cached_answers_apart() {
+        let key = |more| serde_json::to_string(&parse_chat(chat(more)).unwrap().relay).unwrap();
+        let hints = json!({"service_tier": "flex", "prompt_cache_retention": "24h", "function_call": "auto",
+            "prediction": {"type": "content", "content": "a"}, "prompt_cache_options": {"ttl": "30m"}});
+        assert_eq!(parse_chat(chat(hints)), parse_chat(chat(json!({}))));
+        assert_eq!(key(json!({"prompt_cache_key": "run 7"})), key(json!({})));
+        assert_ne!(key(json!({"verbosity": "low"})), key(json!({"verbosity": "high"})));
+    }
+
+    #[test]
+    fn only_allowed_tools_are_offered() {
+        let tool = |name: &str| json!({"type": "function", "function": {"name": name}});
+        let allowing = |name: &str| {
+            let choice = json!({"type": "allowed_tools", "allowed_tools": {"mode": "required", "tools": [tool(name)]}});
+            parse_chat(chat(json!({"tools": [tool("look"), tool("pay")], "tool_choice": choice})))
+        };
+        let request = allowing("pay").unwrap();
+        assert_eq!(request.tools.iter().map(|tool| tool.name.as_str()).collect::<Vec<_>>(), ["pay"]);
+        assert_eq!(request.relay.unwrap().tool_choice, Some(ToolChoice::Required));
+        assert_eq!(allowing("see").unwrap_err().path, "tool_choice");
+    }
+
+    #[test]
+    fn a_result_keeps_its_picture_whatever_the_detail() {
         let picture =
             json!({"type": "image_url", "image_url": {"url": "data:image/png;base64,YQ==", "detail": "low"}});
+        let request = parse_chat(chat(json!({"messages": [
+            {"role": "user", "content": "Look."},
+            {"role": "assistant", "tool_calls": [{"id": "a", "function": {"name": "look", "arguments": "{}"}}]},
+            {"role": "tool", "tool_call_id": "a", "name": "look", "content": ["before", picture, "after"]},
+        ]})));
+        let result = request.unwrap().turns.remove(0).results.remove(0);
+        let rest: Vec<_> = result.rest.iter().map(crate::Content::text).collect();
+        assert_eq!((result.text.as_str(), rest), ("before", vec![None, Some("after")]));
+    }
+
+    #[test]
+    fn token_numbers_stand_for_their_text() {
+        let texts = |input: Value| parse_texts(json!({"input": input}));
+        assert_eq!(texts(json!([9906, 1917])).unwrap(), ["Hello world"]);
+        // The last one is the first byte of a character: clients cut long texts at any token.
+        assert_eq!(texts(json!([[9906], [1917, 127]])).unwrap(), ["Hello", " world\u{fffd}"]);
+        assert_eq!(texts(json!("")).unwrap(), [" "]);
+        for wrong in [json!([[9906], []]), json!([9906, "a"]), json!([-1]), json!([4_000_000]), json!([""])] {
+            assert_eq!(texts(wrong).unwrap_err().path, "input");
+        }
+        assert!(texts(vec![0; 300_001].into()).unwrap_err().reason.contains("at most 300000"));
+    }
+
+    #[test]
+    fn mistakes_and_unsupported_parameters_are_named() {
         for (more, path, is_unsupported) in [
             (json!({"n": 2}), "n", true),
             (json!({"logprobs": true}), "logprobs", true),
             (json!({"logit_bias": {"1": 2}}), "logit_bias", true),
             (json!({"temprature": 1}), "temprature", true),
             (json!({"tools": [{"type": "custom"}]}), "tools[0].type", true),
-            (
-                json!({"messages": [{"role": "user", "content": [picture]}]}),
-                "messages[0].content[0].image_url.detail",
-                true,
-            ),
+            (json!({"web_search_options": {}}), "web_search_options", true),
             (json!({"temperature": 3}), "temperature", false),
             (json!({"max_tokens": "many"}), "max_tokens", false),
             (json!({"tool_choice": {"type": "function", "function": {"name": "see"}}}), "tool_choice", false),

@@ -1,11 +1,11 @@
 //! Reads the parameters of a chat completion and of embeddings. Null stands for a parameter that is left out.
 
-use std::ops::RangeInclusive;
+use std::{collections::BTreeSet, ops::RangeInclusive};
 
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 
-use super::{InvalidParameter, Relay, ToolChoice, history};
+use super::{InvalidParameter, Relay, ToolChoice, hints, history, tokens};
 use crate::{Request, Tool};
 
 /// Maximum number of tools in a request.
@@ -73,9 +73,9 @@ impl Parameters {
         }
     }
 
-    /// Refuses what nobody has taken.
+    /// Refuses what nobody has taken, unless it is a hint.
     fn finish(self) -> Parsed<()> {
-        let left = self.fields.iter().find(|(_, value)| !value.is_null());
+        let left = self.fields.iter().find(|(name, value)| !hints::is_hint(name, value));
         left.map_or(Ok(()), |(name, _)| Err(InvalidParameter::unsupported(&self.path(name))))
     }
 }
@@ -95,6 +95,11 @@ pub fn parse_chat(body: Value) -> Result<Request, InvalidParameter> {
         frequency_penalty: body.number("frequency_penalty", -2.0..=2.0)?.filter(|penalty| *penalty != 0.0),
         ..Relay::default()
     };
+    for name in hints::PASSED_ON {
+        if let Some(hint) = body.optional::<String>(name, "a string")? {
+            relay.hints.insert(name.to_owned(), hint.into());
+        }
+    }
     let mut request = Request {
         temperature: body.number("temperature", 0.0..=2.0)?,
         effort: body.optional("reasoning_effort", "none, minimal, low, medium, high, xhigh or max")?,
@@ -109,21 +114,12 @@ pub fn parse_chat(body: Value) -> Result<Request, InvalidParameter> {
             limit => request.max_tokens = limit.map_or(request.max_tokens, Into::into),
         }
     }
-    relay.tool_choice = tool_choice(body.take("tool_choice"), &request.tools)?;
+    let choice = keep_allowed_tools(body.take("tool_choice"), &mut request.tools)?;
+    relay.tool_choice = tool_choice(choice, &request.tools)?;
     let is_parallel = body.optional("parallel_tool_calls", "true or false")?.unwrap_or(true);
     relay.is_serial = !is_parallel && !request.tools.is_empty();
     response_format(body.take("response_format"), &mut request)?;
     let messages = body.take("messages");
-    for (name, neutral) in [
-        ("n", json!(1)),
-        ("logprobs", json!(false)),
-        ("top_logprobs", json!(0)),
-        ("logit_bias", json!({})),
-        ("modalities", json!(["text"])),
-        ("service_tier", json!("auto")),
-    ] {
-        body.allow(name, &neutral);
-    }
     body.finish()?;
     history::read(messages, &mut request)?;
     Ok(Request { relay: Some(Box::new(relay)), ..request })
@@ -135,12 +131,19 @@ pub fn parse_chat(body: Value) -> Result<Request, InvalidParameter> {
 ///
 /// A parameter is wrong, or is not supported.
 pub fn parse_texts(body: Value) -> Result<Vec<String>, InvalidParameter> {
+    const TOKENS: &str = "a list of token numbers, or a list of such lists";
     let mut body = Parameters::of("", body)?;
     let first = body.fields.get("input").and_then(|input| input.get(0));
-    if first.is_some_and(|first| first.is_number() || first.is_array()) {
-        return Err(body.expected("input", "texts instead of token numbers, which differ between models"));
-    }
-    let texts = body.strings("input")?;
+    let texts = match first.map(|first| (first.is_number(), first.is_array())) {
+        Some((true, _)) => tokens::decode(Vec::from_iter(body.optional("input", TOKENS)?))?,
+        Some((_, true)) => tokens::decode(body.optional("input", TOKENS)?.unwrap_or_default())?,
+        // LangChain asks for the vector of an empty text in this way. Vendors refuse one in a list.
+        _ if body.fields.get("input").and_then(Value::as_str) == Some("") => {
+            body.take("input");
+            vec![" ".to_owned()]
+        }
+        _ => body.strings("input")?,
+    };
     if !(1..=TEXTS_MAX).contains(&texts.len()) || texts.iter().any(String::is_empty) {
         return Err(body.expected("input", &format!("1 to {TEXTS_MAX} texts that are not empty")));
     }
@@ -176,6 +179,23 @@ fn tools(body: &mut Parameters, relay: &mut Relay) -> Parsed<Vec<Tool>> {
         tools.push(Tool { name, description, arguments: arguments.into() });
     }
     Ok(tools)
+}
+
+/// Takes out the tools that a choice does not allow, and returns the choice among the others.
+fn keep_allowed_tools(choice: Value, tools: &mut Vec<Tool>) -> Parsed<Value> {
+    if choice["type"] != "allowed_tools" {
+        return Ok(choice);
+    }
+    let allowed = choice["allowed_tools"]["tools"].as_array().map(Vec::as_slice).unwrap_or_default();
+    let names: BTreeSet<_> = allowed.iter().map(|tool| tool["function"]["name"].as_str()).collect();
+    tools.retain(|tool| names.contains(&Some(tool.name.as_str())));
+    if tools.len() < names.len() {
+        return Err(InvalidParameter::wrong(
+            "tool_choice",
+            "expected only functions of `tools` as allowed ones",
+        ));
+    }
+    Ok(choice["allowed_tools"]["mode"].clone())
 }
 
 fn tool_choice(choice: Value, tools: &[Tool]) -> Parsed<Option<ToolChoice>> {
