@@ -1,6 +1,8 @@
 //! A vendor's answer while it is being read, in any wire format: text, tool calls, finish reason and usage.
 
 mod calls;
+mod finish;
+mod halves;
 mod text;
 mod usage;
 
@@ -11,11 +13,12 @@ use serde_json::Value;
 
 pub(crate) use self::{
     calls::{Call, add_pieces},
+    finish::FinishReason,
     usage::{Counts, Cutting, count_at, tokens},
 };
 use crate::{
-    CallError, Completion, Delta, DeltaSink, EMPTY_ANSWER, MALFORMED_OUTPUT, Part, Request, ToolCall, Turn,
-    Usage, Wire, dialect, error,
+    CallError, Completion, Delta, DeltaSink, EMPTY_ANSWER, Part, Request, ToolCall, Turn, Usage, Wire,
+    dialect, error,
 };
 
 /// Maximum size of an answer, in bytes. Reading stops as soon as it is exceeded.
@@ -31,82 +34,6 @@ const REASONING_BYTES_MAX: usize = 8 << 20;
 const OVERHEAD_BYTES_MAX: usize = 32 << 20;
 /// Further bytes that it may have for each one that the model writes, because every token may have an event.
 const FRAMING_BYTES_MAX: usize = 256;
-
-/// Why a model stopped. Only [`FinishReason::Stop`] means a complete answer, and [`FinishReason::ToolCalls`]
-/// if tools were offered.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum FinishReason {
-    /// The answer is complete.
-    Stop,
-    /// The answer reached the token limit.
-    Length,
-    /// The vendor withheld the answer, or the rest of it.
-    Filter,
-    /// The model refused to answer.
-    Refusal,
-    /// The model calls tools.
-    ToolCalls,
-    /// The vendor paused a long turn.
-    Pause,
-    /// Prompt and answer exceed the model's context window.
-    Context,
-    /// The vendor could not read what the model wrote, usually a tool call.
-    Malformed,
-    /// An unknown reason, as the vendor names it.
-    Other(String),
-}
-
-impl FinishReason {
-    /// Parses a vendor's name for the reason. Many vendors use OpenAI's names; some have their own.
-    pub(crate) fn parse(name: &str) -> Self {
-        match name.to_ascii_lowercase().as_str() {
-            "stop" | "eos" | "eos_token" | "end_turn" | "stop_sequence" | "complete" | "completed" => {
-                Self::Stop
-            }
-            "length" | "max_tokens" | "max_output_tokens" | "model_length" => Self::Length,
-            "content_filter" | "safety" | "recitation" | "blocklist" | "prohibited_content" | "spii"
-            | "image_safety" | "sensitive" | "language" | "model_armor" => Self::Filter,
-            "refusal" => Self::Refusal,
-            "tool_calls" | "function_call" | "tool_use" | "unexpected_tool_call" => Self::ToolCalls,
-            "pause_turn" => Self::Pause,
-            "model_context_window_exceeded" => Self::Context,
-            "malformed_function_call" | "malformed_response" => Self::Malformed,
-            _ => Self::Other(name.to_owned()),
-        }
-    }
-
-    /// The error that it means; `None` for a complete answer.
-    fn error(&self, refusal: &str) -> Option<CallError> {
-        let permanent = |code, message: &str| Some(CallError::permanent(code, message));
-        match self {
-            Self::Stop => None,
-            Self::Length => permanent(
-                "answer_cut",
-                "the answer was truncated at the token limit: raise the step's max_tokens, or ask for less",
-            ),
-            Self::Filter => permanent("answer_withheld", "the vendor's content filter blocked the answer"),
-            Self::Refusal if refusal.is_empty() => permanent("model_refused", "the model refused to answer"),
-            Self::Refusal => permanent("model_refused", &format!("the model refused to answer: {refusal}")),
-            Self::ToolCalls => {
-                permanent("unexpected_tool_call", "the model called a tool, but the step offers none")
-            }
-            Self::Pause => {
-                Some(CallError::transient("paused", "the vendor paused the model before it finished", false))
-            }
-            Self::Context => {
-                permanent("context_exceeded", "prompt and answer exceed the model's context window")
-            }
-            Self::Malformed => {
-                let message = "the vendor could not read the answer or its tool call";
-                Some(CallError::transient(MALFORMED_OUTPUT, message, false))
-            }
-            Self::Other(name) => {
-                let message = format!("the model stopped for an unknown reason: {name:?}");
-                Some(CallError::transient("ended_abnormally", message, false))
-            }
-        }
-    }
-}
 
 /// An answer being read.
 #[derive(Debug, Default)]
@@ -125,6 +52,8 @@ pub(crate) struct Answer {
     new_reasoning: String,
     /// Size of the text that has been passed on.
     passed_bytes: usize,
+    /// Whether its texts may have stand-ins for halves of characters.
+    has_halves: bool,
     /// The finished items of a stream, in case its last event does not repeat them.
     pub(crate) items: Vec<Value>,
     pub(crate) items_bytes: usize,
@@ -213,15 +142,18 @@ impl Answer {
 
     /// Passes on what has arrived since the last call.
     pub(crate) fn pass_on(&mut self, on_delta: Option<DeltaSink<'_>>) {
-        let reasoning = std::mem::take(&mut self.new_reasoning);
+        let new_reasoning = std::mem::take(&mut self.new_reasoning);
         let Some(on_delta) = on_delta else { return };
+        let (reasoning, bytes) = self.passable(&new_reasoning);
         if !reasoning.is_empty() {
             on_delta(Delta::Reasoning(&reasoning));
         }
-        if let Some(text) = self.text.get(self.passed_bytes..).filter(|text| !text.is_empty()) {
-            on_delta(Delta::Text(text));
-            self.passed_bytes = self.text.len();
+        self.new_reasoning.push_str(&new_reasoning[bytes..]);
+        let (text, bytes) = self.passable(self.text.get(self.passed_bytes..).unwrap_or_default());
+        if !text.is_empty() {
+            on_delta(Delta::Text(&text));
         }
+        self.passed_bytes += bytes;
     }
 
     /// Adds a text that a signature belongs to. It is never joined with another.
@@ -331,6 +263,7 @@ impl Answer {
     /// Turns the answer into the result of the call. A failure has what was received, and the tokens that it cost.
     pub(crate) fn finish(mut self, wire: Wire, request: &Request) -> Result<Completion, CallError> {
         calls::remove_repetitions(&mut self.calls);
+        self.mend(request);
         if self.billed_bytes() == 0
             && self.usage == Counts::default()
             && let Some(error) = self.error.take()
@@ -468,6 +401,10 @@ mod tests {
             ("length", "answer_cut", FailureClass::Permanent),
             ("MAX_TOKENS", "answer_cut", FailureClass::Permanent),
             ("content_filter", "answer_withheld", FailureClass::Permanent),
+            ("guardrail_intervened", "answer_withheld", FailureClass::Permanent),
+            ("IMAGE_PROHIBITED_CONTENT", "answer_withheld", FailureClass::Permanent),
+            ("CONTINUATION", "answer_cut", FailureClass::Permanent),
+            ("schema_enforcement_failed", "malformed_output", FailureClass::Transient),
             ("refusal", "model_refused", FailureClass::Permanent),
             ("tool_calls", "unexpected_tool_call", FailureClass::Permanent),
             ("pause_turn", "paused", FailureClass::Transient),

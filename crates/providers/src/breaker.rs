@@ -37,6 +37,8 @@ impl Default for BreakerOptions {
 pub struct Breaker {
     options: BreakerOptions,
     state: State,
+    /// Whether a caller is finding out if it has to open.
+    is_suspected: bool,
 }
 
 #[derive(Debug)]
@@ -73,7 +75,7 @@ impl Breaker {
     /// Creates a closed breaker.
     #[must_use]
     pub fn new(options: BreakerOptions) -> Self {
-        Self { options, state: State::Closed { failures: VecDeque::new() } }
+        Self { options, state: State::Closed { failures: VecDeque::new() }, is_suspected: false }
     }
 
     /// Decides whether a call may be made now. An admitted call must report its result.
@@ -97,6 +99,7 @@ impl Breaker {
     /// Records a successful call.
     pub fn succeeded(&mut self) {
         self.state = State::Closed { failures: VecDeque::new() };
+        self.is_suspected = false;
     }
 
     /// Records that a probe has ended without a result, so that the next call is another one.
@@ -108,18 +111,42 @@ impl Breaker {
 
     /// Records a failed call that counts against the provider.
     pub fn failed(&mut self, now: Instant) {
+        if self.count(now) {
+            self.state = State::Open { until: now + self.options.rest };
+        }
+    }
+
+    /// Records a failed call whose request may be the cause. Returns whether that would open the breaker, so that the
+    /// caller has to find out whose fault it is. Only one caller at a time is asked to.
+    pub(crate) fn suspect(&mut self, now: Instant) -> bool {
+        self.count(now) && !std::mem::replace(&mut self.is_suspected, true)
+    }
+
+    /// Opens the breaker, unless a call has succeeded since the suspicion arose.
+    pub(crate) fn confirm(&mut self, now: Instant) {
+        if std::mem::take(&mut self.is_suspected) {
+            self.state = State::Open { until: now + self.options.rest };
+        }
+    }
+
+    /// Leaves a suspicion to the next call that fails.
+    pub(crate) fn suspicion_abandoned(&mut self, now: Instant) {
+        self.is_suspected = false;
+        self.probe_abandoned(now);
+    }
+
+    /// Counts a failure. Returns whether there are enough to open the breaker.
+    fn count(&mut self, now: Instant) -> bool {
         match &mut self.state {
             State::Closed { failures } => {
                 failures.push_back(now);
                 while failures.front().is_some_and(|first| now - *first > self.options.window) {
                     failures.pop_front();
                 }
-                if failures.len() >= self.options.threshold {
-                    self.state = State::Open { until: now + self.options.rest };
-                }
+                failures.len() >= self.options.threshold
             }
-            State::HalfOpen { .. } => self.state = State::Open { until: now + self.options.rest },
-            State::Open { .. } => {}
+            State::HalfOpen { .. } => true,
+            State::Open { .. } => false,
         }
     }
 

@@ -3,16 +3,20 @@
 //! Many vendors implement another vendor's format but reject parts of it, and models differ in the parameters and
 //! schemas that they take. If a refusal names such a part, the request is sent again with a [`Change`].
 
+mod hints;
 mod history;
 mod known;
 mod opening;
+mod remedies;
 mod request;
 mod results;
+mod schema;
 mod tools;
 
 use offload::offload;
 use serde_json::Value;
 
+use self::remedies::{LAST_RESORTS, REMEDIES, TOO_LOW_WORDS, words_of};
 pub(crate) use self::{
     history::{PastBlock, PastCall, PastTurn, origin},
     known::KnownDialects,
@@ -67,6 +71,16 @@ pub(crate) enum Change {
     NoOldResultFiles,
     /// Notes replace the files in all results.
     NoResultFiles,
+    /// The schema is sent as it is, and the vendor is not asked to enforce it.
+    NoStrict,
+    NoVerbosity,
+    NoCacheKey,
+    NoTopP,
+    NoSeed,
+    NoPenalties,
+    NoSerialCalls,
+    /// All hints of a client are left out.
+    NoHints,
 }
 
 /// What a change that has proved necessary is remembered for.
@@ -80,97 +94,6 @@ enum Scope {
     Request,
 }
 
-const SCHEMA_WORDS: &[&str] = &[
-    "schema",
-    "responseformat",
-    "text.format",
-    "outputconfig",
-    "outputformat",
-    "responsemimetype",
-    "grammar",
-];
-const TOOL_WORDS: &[&str] = &["schema", "functiondeclarations", "tools[", "tools.", "tools/", "grammar"];
-/// Words that may refer to a schema, but also occur in refusals of other parts.
-const VAGUE_WORDS: &[&str] = &[
-    "format",
-    "json",
-    "parameters",
-    "properties",
-    "anyof",
-    "oneof",
-    "allof",
-    "$ref",
-    "invalid argument",
-    "invalid api parameter",
-];
-const LIMIT_WORDS: &[&str] = &["maxtokens", "maxcompletiontokens", "maxoutputtokens", "numpredict"];
-/// Words with which a vendor refuses a token limit as too low. Leaving it out would cost what it was meant to prevent.
-const TOO_LOW_WORDS: &[&str] = &["below min", "at least", "too small", "too low", "greater than or equal"];
-const SYSTEM_WORDS: &[&str] =
-    &["system role", "'system'", "system message", "systeminstruction", "developer instruction"];
-/// Only words that a workflow would not choose as names in a schema, because they are tried before those.
-const EFFORT_WORDS: &[&str] = &[
-    "reasoningeffort",
-    "reasoning.effort",
-    "outputconfig.effort",
-    "effort parameter",
-    "effort level",
-    "adaptive thinking",
-    "'adaptive'",
-    "thinking.type",
-    "budgettokens",
-    "thinkingconfig",
-    "thinkinglevel",
-    "thinking level",
-    "thinkingbudget",
-    "thinking budget",
-    "budget 0",
-    "think value",
-    "support thinking",
-    "thinking is not supported",
-];
-const RESULT_WORDS: &[&str] =
-    &["function response", "functionresponse", "functioncalloutput", ".output", "toolresult", "tool result"];
-/// Every refusal has these. Vendors have too many ways to refuse a file.
-const ANY_WORDS: &[&str] = &[""];
-
-/// The changes in the order in which they are tried, each with the words of a refusal that lead to it, in lower case
-/// and without underscores. Schemas come early, because their refusals quote names that a workflow chose.
-const REMEDIES: [(Change, &[&str]); 32] = [
-    (Change::EffortAsBudget, EFFORT_WORDS),
-    (Change::NoEffort, EFFORT_WORDS),
-    (Change::JsonObject, SCHEMA_WORDS),
-    (Change::JsonInPrompt, SCHEMA_WORDS),
-    (Change::FlatTools, TOOL_WORDS),
-    (Change::PlainTools, TOOL_WORDS),
-    (Change::BareTools, TOOL_WORDS),
-    (Change::NoTemperature, &["temperature"]),
-    (Change::NewLimitName, &["maxcompletiontokens"]),
-    (Change::DefaultLimit, LIMIT_WORDS),
-    (Change::LowerLimit, LIMIT_WORDS),
-    (Change::LowestLimit, LIMIT_WORDS),
-    (Change::NoUsageOption, &["streamoptions", "includeusage"]),
-    (Change::NoStream, &["'stream'", "\"stream\"", "`stream`", "to stream", "streaming"]),
-    (Change::NoStoreOption, &["'store'", "\"store\"", "`store`", ": store"]),
-    (Change::NoCacheControl, &["cachecontrol"]),
-    (Change::SystemInPrompt, SYSTEM_WORDS),
-    (Change::NoReasoningEffort, &["reasoningeffort"]),
-    (Change::BlankReasoning, &["reasoningcontent"]),
-    (Change::PlaceholderSignatures, &["thoughtsignature", "thought signature"]),
-    (Change::NoPastReasoning, &["signature", "thinking", "reasoning", "encrypted"]),
-    (Change::NoEncryptedReasoning, &["encrypted", "'include'", "\"include\""]),
-    (Change::NoThinking, &["thinking"]),
-    (Change::FilesAfterResults, RESULT_WORDS),
-    (Change::JsonObject, VAGUE_WORDS),
-    (Change::JsonInPrompt, VAGUE_WORDS),
-    (Change::FlatTools, VAGUE_WORDS),
-    (Change::PlainTools, VAGUE_WORDS),
-    (Change::BareTools, VAGUE_WORDS),
-    (Change::FilesAfterResults, &["invalid argument"]),
-    (Change::NoOldResultFiles, ANY_WORDS),
-    (Change::NoResultFiles, ANY_WORDS),
-];
-
 impl Change {
     fn scope(self) -> Scope {
         match self {
@@ -182,7 +105,15 @@ impl Change {
             | Self::NoReasoningEffort
             | Self::BlankReasoning
             | Self::PlaceholderSignatures => Scope::Model,
-            Self::JsonObject
+            Self::NoStrict
+            | Self::NoVerbosity
+            | Self::NoCacheKey
+            | Self::NoTopP
+            | Self::NoSeed
+            | Self::NoPenalties
+            | Self::NoSerialCalls
+            | Self::NoHints
+            | Self::JsonObject
             | Self::JsonInPrompt
             | Self::FlatTools
             | Self::PlainTools
@@ -216,6 +147,14 @@ impl Change {
             Self::BareTools => {
                 "a tool was refused: the schemas and long descriptions were moved into the prompt"
             }
+            Self::NoStrict => "strict was refused: the vendor does not enforce the schema",
+            Self::NoVerbosity => "verbosity was refused, and left out",
+            Self::NoCacheKey => "prompt_cache_key was refused, and left out",
+            Self::NoTopP => "top_p was refused, and left out",
+            Self::NoSeed => "seed was refused, and left out",
+            Self::NoPenalties => "a penalty was refused, and both were left out",
+            Self::NoSerialCalls => "parallel_tool_calls was refused, and left out",
+            Self::NoHints => "the request was refused: the client's hints were left out",
             Self::NoTemperature => "temperature was refused, and left out",
             Self::NewLimitName => "max_tokens was refused, and sent as max_completion_tokens",
             Self::DefaultLimit => "max_tokens was refused, and left out: the default limit applies",
@@ -252,7 +191,7 @@ impl Change {
 
 /// The changes with which a request is sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct Dialect(u32);
+pub(crate) struct Dialect(u64);
 
 impl Dialect {
     pub(crate) fn has(self, change: Change) -> bool {
@@ -271,7 +210,7 @@ impl Dialect {
 
     fn changes(self) -> impl Iterator<Item = Change> {
         let mut left = self;
-        REMEDIES.iter().filter_map(move |&(change, _)| {
+        REMEDIES.into_iter().map(|(change, _)| change).chain(LAST_RESORTS).filter_map(move |change| {
             let is_first = left.has(change);
             left = left.without(change);
             is_first.then_some(change)
@@ -291,8 +230,7 @@ impl Dialect {
         let target: Target = target.into();
         let mut body = target.wire.body(&VendorRequest::new(target, self, request));
         if let Some(relay) = &request.relay {
-            // `Provider::check` has refused a request for which this fails.
-            let _ = relay.write(target.wire, &mut body);
+            hints::write(target.wire, self, relay, &mut body);
         }
         body
     }
@@ -310,7 +248,7 @@ impl Dialect {
         })
     }
 
-    /// The next change to try after a refusal; `None` if it names nothing that could be changed.
+    /// The next change to try after a refusal; `None` if nothing is left that could help.
     pub(crate) fn remedy(
         self,
         target: impl Into<Target>,
@@ -324,43 +262,19 @@ impl Dialect {
         offload(request.text_bytes(), || {
             let body = self.body(target, request);
             let helps = |change: &Change| {
-                let drops_parameter =
-                    matches!(change, Change::NoTemperature | Change::DefaultLimit | Change::NoEffort);
+                // A client's effort is a hint, and a temperature of 1 is what models have without one.
+                let drops_parameter = *change == Change::DefaultLimit
+                    || *change == Change::NoTemperature && request.temperature != Some(1.0);
                 !(keeps_limit && *change == Change::DefaultLimit
                     || drops_parameter && request.relay.is_some())
                     && self.with(*change).body(target, request) != body
             };
-            [&parameter, &text].into_iter().filter(|text| !text.is_empty()).find_map(|text| {
+            let named = [&parameter, &text].into_iter().find_map(|text| {
                 REMEDIES.iter().filter(|(_, words)| names(text, words)).map(|(change, _)| *change).find(helps)
-            })
+            });
+            named.or_else(|| LAST_RESORTS.into_iter().find(helps))
         })
     }
-}
-
-/// The parameter that a refusal names in a field of its own, and all its texts, as [`REMEDIES`] spells them.
-fn words_of(refusal: &str) -> (String, String) {
-    fn collect(value: &Value, texts: &mut String) {
-        match value {
-            Value::String(text) => texts.extend(["\"", text, "\" "]),
-            Value::Array(items) => items.iter().for_each(|item| collect(item, texts)),
-            // Validators quote the request in `input`, which would name every part of it.
-            Value::Object(fields) => {
-                fields
-                    .iter()
-                    .filter(|(name, _)| *name != "input")
-                    .for_each(|(_, field)| collect(field, texts));
-            }
-            _ => {}
-        }
-    }
-    let spelt = |text: &str| text.to_lowercase().replace('_', "");
-    let Ok(body) = serde_json::from_str::<Value>(refusal) else { return (String::new(), spelt(refusal)) };
-    let (mut parameter, mut texts) = (String::new(), String::new());
-    collect(&body["error"]["param"], &mut parameter);
-    collect(&body, &mut texts);
-    // The refusal of `max_tokens` says in its text whether the limit has another name.
-    let is_limit = LIMIT_WORDS.iter().any(|word| spelt(&parameter).contains(word));
-    (if is_limit { String::new() } else { spelt(&parameter) }, spelt(&texts))
 }
 
 #[cfg(test)]

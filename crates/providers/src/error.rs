@@ -5,6 +5,8 @@
 //! only picks a more exact code of the same class, and clears the vendor of a fault that the request caused.
 
 mod kind;
+#[cfg(test)]
+mod tests;
 
 use std::time::{Duration, SystemTime};
 
@@ -13,15 +15,15 @@ use reqwest::{StatusCode, header::HeaderMap};
 use serde_json::Value;
 
 use self::kind::Kind;
-use crate::CallError;
+use crate::{CallError, surrogates};
 
 /// How many levels of nested errors are read. Proxies wrap the errors they receive.
 const DEPTH_MAX: usize = 4;
 /// Fields in which vendors name an error, the most specific first.
-const NAMES: [&str; 6] = ["code", "type", "status", "error_code", "reason", "errorCode"];
+const NAMES: [&str; 7] = ["code", "type", "status", "error_code", "reason", "errorCode", "__type"];
 /// Fields with a human-readable message.
-const TEXTS: [&str; 7] =
-    ["message", "msg", "error_msg", "status_msg", "detail", "error_description", "title"];
+const TEXTS: [&str; 8] =
+    ["message", "Message", "msg", "error_msg", "status_msg", "detail", "error_description", "title"];
 
 /// An error as a vendor reports it in a body.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -40,6 +42,8 @@ impl VendorError {
     fn kind(&self, status: Option<u16>) -> Option<Kind> {
         let by = |of: fn(&str) -> Option<Kind>| self.names.iter().find_map(|name| of(name));
         by(Kind::exact)
+            // Gateways call their rules for keys and rates policies, too.
+            .filter(|kind| *kind != Kind::Withheld || !matches!(status, Some(401 | 429)))
             .or_else(|| status.and_then(Kind::of_status))
             .or_else(|| by(Kind::general))
             .or_else(|| self.status.and_then(Kind::of_status))
@@ -101,19 +105,20 @@ fn read(value: &Value, found: &mut VendorError, depth: usize) -> bool {
             if let Some(inner) = fields.get("error").filter(|_| depth > 0) {
                 read(inner, found, depth - 1);
             }
-            // Google gives the reason in the details, and OpenRouter in the metadata.
+            // Google gives the reason in the details, OpenRouter in the metadata, and Azure in an inner error.
             let reasons = value["details"].as_array().into_iter().flatten().map(|detail| &detail["reason"]);
-            for name in NAMES
-                .iter()
-                .map(|name| &value[*name])
-                .chain(reasons)
-                .chain([&value["metadata"]["error_type"]])
-            {
+            for name in NAMES.iter().map(|name| &value[*name]).chain(reasons).chain([
+                &value["metadata"]["error_type"],
+                &value["innererror"]["code"],
+                &value["inner_error"]["code"],
+            ]) {
                 found.status = found.status.or_else(|| status_in(name));
                 let name = name.as_str().map(normalize).or_else(|| Some(name.as_u64()?.to_string()));
                 found.names.extend(name.filter(|name| !name.is_empty() && name != "error"));
             }
             found.names.extend(value["status_code"].as_u64().map(|code| format!("status{code}")));
+            // All that tells OpenRouter's moderation from a wrong key.
+            found.names.extend(value["metadata"].get("flagged_input").map(|_| "flagged".to_owned()));
             if let Some(generation) = value["failed_generation"].as_str() {
                 found.generation = Some(generation.to_owned());
             }
@@ -159,9 +164,12 @@ fn retry_delay(details: &Value) -> Option<Duration> {
 
 /// The error of a response whose status is not a success.
 pub(crate) fn from_response(status: StatusCode, headers: &HeaderMap, body: &str) -> CallError {
-    let json: Option<Value> = serde_json::from_str(body).ok();
+    let json: Option<Value> = serde_json::from_str(&surrogates::mended_json(body)).ok();
     let found = json.as_ref().and_then(|json| in_body(json).or_else(|| reported(json)));
-    let found = found.unwrap_or_else(|| VendorError { message: text_of(body), ..VendorError::default() });
+    let mut found = found.unwrap_or_else(|| VendorError { message: text_of(body), ..VendorError::default() });
+    // AWS names the error in a header, before a colon and a URL.
+    let name = headers.get("x-amzn-errortype").and_then(|name| name.to_str().ok()?.split(':').next());
+    found.names.extend(name.map(normalize));
     let message = format!("{status}: {}", found.message);
     let kind = found.kind(Some(status.as_u16())).unwrap_or(Kind::Refused);
     let mut error = found.into_error(kind, message);
@@ -219,7 +227,10 @@ fn seconds(text: &str) -> Option<Duration> {
 /// it may succeed.
 #[must_use]
 pub fn blames_content(code: &str) -> bool {
-    matches!(code, "refused" | "answer_withheld" | "context_exceeded" | crate::UNSUPPORTED_FILE)
+    matches!(
+        code,
+        "refused" | "answer_withheld" | "model_refused" | "context_exceeded" | crate::UNSUPPORTED_FILE
+    )
 }
 
 impl CallError {
@@ -248,6 +259,22 @@ impl CallError {
         self.code == "timeout" && !self.unhealthy
     }
 
+    pub(crate) fn is_rate_limit(&self) -> bool {
+        self.code == "rate_limited"
+    }
+
+    /// Whether the vendor may accept the request in another form. Local servers report with status 500 what they cannot
+    /// make of one.
+    pub(crate) fn blames_request(&self) -> bool {
+        matches!(self.code, "refused" | "context_exceeded" | crate::UNSUPPORTED_FILE)
+            || self.code == "unavailable" && !self.unhealthy
+    }
+
+    /// Whether the vendor may accept half of a batch. No pause helps one that alone exceeds a rate limit.
+    pub(crate) fn may_be_too_large(&self) -> bool {
+        self.blames_request() || self.is_rate_limit() && self.message.to_lowercase().contains("too large")
+    }
+
     /// Whether the node has stopped waiting for a request that the vendor had not refused.
     pub(crate) fn is_abandoned(&self) -> bool {
         self.is_timeout() || matches!(self.code, "first_token_timeout" | "idle_timeout")
@@ -266,166 +293,5 @@ impl CallError {
             usage: None,
             details: None,
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    fn of(status: u16, headers: &[(&'static str, &'static str)], body: &str) -> CallError {
-        let headers = headers.iter().map(|(name, value)| {
-            let name = reqwest::header::HeaderName::from_static(name);
-            (name, reqwest::header::HeaderValue::from_static(value))
-        });
-        from_response(StatusCode::from_u16(status).unwrap(), &headers.collect(), body)
-    }
-
-    #[test]
-    fn errors_are_classified_in_every_known_format() {
-        use FailureClass::{Permanent, Transient};
-        for (status, body, code, class, unhealthy) in [
-            (500, "", "unavailable", Transient, true),
-            (
-                529,
-                r#"{"type":"error","error":{"type":"overloaded_error","message":"m"}}"#,
-                "unavailable",
-                Transient,
-                true,
-            ),
-            (502, "<html><head><title>502 Bad Gateway</title></head></html>", "unavailable", Transient, true),
-            (
-                500,
-                r#"{"error":{"message":"m","type":null,"param":null,"code":"500"}}"#,
-                "unavailable",
-                Transient,
-                true,
-            ),
-            (409, r#"{"error":{"message":"m"}}"#, "unavailable", Transient, false),
-            (429, r#"{"error":"slow down"}"#, "rate_limited", Transient, false),
-            (429, r#"{"error":{"code":"insufficient_quota"}}"#, "quota_exhausted", Permanent, false),
-            (
-                400,
-                r#"[{"error":{"code":400,"status":"RESOURCE_EXHAUSTED"}}]"#,
-                "rate_limited",
-                Transient,
-                false,
-            ),
-            (
-                400,
-                r#"{"error":{"type":"invalid_request_error","code":"context_length_exceeded"}}"#,
-                "context_exceeded",
-                Permanent,
-                false,
-            ),
-            (400, r#"{"error":{"type":"invalid_request_error","code":null}}"#, "refused", Permanent, false),
-            (400, r#"{"error":{"type":"server_error"}}"#, "unavailable", Transient, true),
-            (422, r#"{"detail":[{"msg":"field required"}]}"#, "refused", Permanent, false),
-            (401, r#"{"error":{"code":"invalid_api_key"}}"#, "credentials", Permanent, false),
-            (403, "no", "credentials", Permanent, false),
-            (404, r#"{"error":"model 'x' not found"}"#, "refused", Permanent, false),
-            (308, "", "redirected", Permanent, false),
-        ] {
-            let error = of(status, &[], body);
-            assert_eq!(
-                (error.code, error.class, error.unhealthy),
-                (code, class, unhealthy),
-                "{status} {body}"
-            );
-        }
-        assert!(of(502, &[], "<title>502 Bad Gateway</title>").message.ends_with("502 Bad Gateway"));
-        assert!(of(400, &[], r#"{"error":{"message":"why"}}"#).message.contains("why"));
-    }
-
-    #[test]
-    fn vendors_own_codes_are_known() {
-        for (status, error, code) in [
-            (400, json!({"code": 400, "type": "exceed_context_size_error"}), "context_exceeded"),
-            (429, json!({"code": "1113", "type": "rate_limit_error"}), "quota_exhausted"),
-            (429, json!({"code": 1113}), "quota_exhausted"),
-            (400, json!({"code": "1261"}), "context_exceeded"),
-            (429, json!({"type": "exceeded_current_quota_error"}), "quota_exhausted"),
-            (
-                400,
-                json!({"status": "INVALID_ARGUMENT", "details": [{"reason": "API_KEY_INVALID"}]}),
-                "credentials",
-            ),
-            (
-                400,
-                json!({"code": 400, "metadata": {"error_type": "context_length_exceeded"}}),
-                "context_exceeded",
-            ),
-            (400, json!("the input length exceeds the context length"), "context_exceeded"),
-            (
-                400,
-                json!({"type": "invalid_request_error", "message": "prompt is too long"}),
-                "context_exceeded",
-            ),
-        ] {
-            let found = of(status, &[], &json!({"error": error}).to_string());
-            assert_eq!((found.code, found.class), (code, FailureClass::Permanent), "{error}");
-        }
-        let unread = of(400, &[], r#"{"error": {"code": "tool_use_failed", "failed_generation": "<f>"}}"#);
-        assert_eq!((unread.code, unread.details.unwrap().answer), ("malformed_output", Some("<f>".into())));
-    }
-
-    #[test]
-    fn a_status_500_that_the_request_caused_is_no_fault_of_the_vendor() {
-        for message in
-            ["invalid JSON schema in format", "input is too large to process", "error parsing tool call"]
-        {
-            let error = of(500, &[], &json!({"error": message}).to_string());
-            assert_eq!((error.class, error.unhealthy), (FailureClass::Transient, false), "{message}");
-        }
-    }
-
-    #[test]
-    fn x_should_retry_header_overrides_the_status() {
-        assert_eq!(of(500, &[("x-should-retry", "false")], "").class, FailureClass::Permanent);
-        assert_eq!(of(400, &[("x-should-retry", "true")], "").class, FailureClass::Transient);
-    }
-
-    #[test]
-    fn retry_delay_is_read_from_headers_and_body() {
-        let date = ("date", "Thu, 17 Dec 2026 10:00:00 GMT");
-        for (headers, expected) in [
-            (vec![("retry-after", "7")], Some(7_000)),
-            (vec![("retry-after", "0.5")], Some(500)),
-            (vec![("retry-after-ms", "250"), ("retry-after", "1")], Some(250)),
-            (vec![date, ("retry-after", "Thu, 17 Dec 2026 10:00:09 GMT")], Some(9_000)),
-            (vec![date, ("retry-after", "Thu, 17 Dec 2026 09:00:00 GMT")], Some(0)),
-            (vec![("llm_provider-retry-after", "3")], Some(3_000)),
-            (vec![("retry-after", "soon")], None),
-        ] {
-            let expected = expected.map(Duration::from_millis);
-            assert_eq!(of(429, &headers, "").retry_after, expected, "{headers:?}");
-        }
-        let body = json!({"error": {"code": 429, "details": [{"@type": "x"}, {"retryDelay": "34.5s"}]}});
-        assert_eq!(of(429, &[], &body.to_string()).retry_after, Some(Duration::from_millis(34_500)));
-    }
-
-    #[test]
-    fn errors_during_an_answer_are_transient_by_default() {
-        let class = |error: Value| reported(&error).map(|found| found.during_answer().code);
-        assert_eq!(class(json!({"code": "server_error", "message": "gone"})), Some("unavailable"));
-        assert_eq!(class(json!({"code": 502, "message": "gone"})), Some("unavailable"));
-        assert_eq!(class(json!({"code": 429, "message": "slow"})), Some("rate_limited"));
-        assert_eq!(class(json!({"code": "429"})), Some("rate_limited"));
-        assert_eq!(class(json!("something broke")), Some("unavailable"));
-        assert_eq!(class(json!({"code": 400, "message": "bad"})), Some("refused"));
-        assert_eq!(class(json!({"type": "invalid_request_error"})), Some("refused"));
-        for none in [json!(null), json!(false), json!(""), json!({})] {
-            assert_eq!(class(none.clone()), None, "{none}");
-        }
-        for body in [
-            json!({"choices": []}),
-            json!({"error": null, "choices": []}),
-            json!({"base_resp": {"status_code": 0}}),
-        ] {
-            assert_eq!(in_body(&body), None, "{body}");
-        }
-        assert!(in_body(&json!({"base_resp": {"status_code": 1004, "status_msg": "no"}})).is_some());
     }
 }

@@ -1,6 +1,7 @@
 //! What a call passes on its way to a provider: the line for a slot, the circuit breaker, and its time limit.
 //!
-//! All tenants share these, so nothing that one of them chooses may count against the provider.
+//! All tenants share these, so nothing that one of them chooses may count against the provider. No error tells for sure
+//! whether its request is the cause, so the circuit of answers opens only once a trivial request has failed as well.
 
 use std::{sync::Arc, time::Duration};
 
@@ -78,19 +79,20 @@ impl Gate {
         }
     }
 
-    /// Makes a call for an answer when it is the caller's turn. Also returns how long it took, if it was made.
-    pub(crate) async fn complete<T>(
-        &self,
-        caller: Caller<'_>,
+    /// Makes a call for an answer when it is the caller's turn. Also returns how long it took, if it was made, and a
+    /// suspicion if its failure would open the circuit.
+    pub(crate) async fn complete<'a, T>(
+        &'a self,
+        caller: Caller<'a>,
         call: impl Future<Output = Result<T, CallError>>,
-    ) -> (Result<T, CallError>, Option<Duration>) {
+    ) -> (Result<T, CallError>, Option<Duration>, Option<Suspicion<'a>>) {
         if caller.timeout.is_some_and(|left| left.is_zero()) {
-            return (Err(timeout(false)), None);
+            return (Err(timeout(false)), None, None);
         }
-        let (_slot, _) = self.slot(caller).await;
+        let (slot, _) = self.slot(caller).await;
         let admitted = match Admitted::by(&self.breaker) {
             Ok(admitted) => admitted,
-            Err(refused) => return (Err(refused), None),
+            Err(refused) => return (Err(refused), None, None),
         };
         let waited = || caller.intake.map_or(Duration::ZERO, Intake::waited);
         let (started, waited_before) = (Instant::now(), waited());
@@ -98,31 +100,38 @@ impl Gate {
             Some((intake, left)) => intake.within(left, call).await,
             None => before(caller.timeout.map(|left| started + left), call).await,
         };
+        let mut suspicion = None;
         let result = match result {
             // Neither shows anything about the provider.
             Some(Err(error)) if error.is_timeout() || error.code == crate::SECRET_STORE_UNAVAILABLE => {
+                Err(error)
+            }
+            Some(Err(error)) if error.unhealthy => {
+                suspicion = admitted.suspect(slot);
                 Err(error)
             }
             Some(result) => admitted.judge(result),
             // The tenant chose this limit. The provider has limits of its own, which tell whether it hangs.
             None => Err(timeout(false)),
         };
-        (result, Some(started.elapsed().saturating_sub(waited().saturating_sub(waited_before))))
+        (result, Some(started.elapsed().saturating_sub(waited().saturating_sub(waited_before))), suspicion)
     }
 
-    /// Makes a call for vectors. Both the slot and the answer must come before the deadline, which the node has set.
+    /// Makes a call for vectors. Both the slot and the answer must come before the deadline. Missing it counts against
+    /// the provider only if the call `is_small`.
     pub(crate) async fn embed<T>(
         &self,
         caller: Caller<'_>,
         deadline: Option<Instant>,
+        is_small: bool,
         call: impl Future<Output = Result<T, CallError>>,
     ) -> Result<T, CallError> {
         let (_slot, has_waited) = before(deadline, self.slot(caller)).await.ok_or_else(|| timeout(false))?;
         let admitted = Admitted::by(&self.embedding_breaker)?;
         match before(deadline, call).await {
             Some(result) => admitted.judge(result),
-            // The provider has had only a part of the time.
-            None if has_waited => Err(timeout(false)),
+            // The provider has had only a part of the time, or much to do in it.
+            None if has_waited || !is_small => Err(timeout(false)),
             None => admitted.judge(Err(timeout(true))),
         }
     }
@@ -148,6 +157,13 @@ impl<'a> Admitted<'a> {
         Ok(Self { breaker, is_probe: state.state(now) == BreakerState::HalfOpen })
     }
 
+    /// Records a failure that the request may have caused.
+    fn suspect(mut self, slot: Slot<'a>) -> Option<Suspicion<'a>> {
+        self.is_probe = false;
+        let is_due = self.breaker.lock().suspect(Instant::now());
+        is_due.then(|| Suspicion { breaker: self.breaker, is_settled: false, _slot: slot })
+    }
+
     fn judge<T>(mut self, result: Result<T, CallError>) -> Result<T, CallError> {
         self.is_probe = false;
         match &result {
@@ -163,6 +179,34 @@ impl Drop for Admitted<'_> {
     fn drop(&mut self) {
         if self.is_probe {
             self.breaker.lock().probe_abandoned(Instant::now());
+        }
+    }
+}
+
+/// That a provider may be down. Other calls go on until it is settled. If it is dropped, the next failure renews it.
+pub(crate) struct Suspicion<'a> {
+    breaker: &'a Mutex<Breaker>,
+    is_settled: bool,
+    /// That of the failed call, for the trivial one.
+    _slot: Slot<'a>,
+}
+
+impl Suspicion<'_> {
+    /// Opens the circuit, or forgets the failures.
+    pub(crate) fn settle(mut self, is_up: bool) {
+        self.is_settled = true;
+        if is_up {
+            self.breaker.lock().succeeded();
+        } else {
+            self.breaker.lock().confirm(Instant::now());
+        }
+    }
+}
+
+impl Drop for Suspicion<'_> {
+    fn drop(&mut self) {
+        if !self.is_settled {
+            self.breaker.lock().suspicion_abandoned(Instant::now());
         }
     }
 }
@@ -199,8 +243,14 @@ mod tests {
             tokio::time::sleep(3 * SECOND).await;
             Ok(())
         };
-        let (result, _) = gate.complete(Caller { timeout: Some(timeout), ..Caller::default() }, answer).await;
+        let (result, ..) =
+            gate.complete(Caller { timeout: Some(timeout), ..Caller::default() }, answer).await;
         result.err().map_or("", |error| error.code)
+    }
+
+    async fn fail(gate: &Gate) -> Option<Suspicion<'_>> {
+        let failing = async { Err::<(), _>(CallError::transient("unavailable", "", true)) };
+        gate.complete(Caller::default(), failing).await.2
     }
 
     #[tokio::test(start_paused = true)]
@@ -216,10 +266,11 @@ mod tests {
         for _ in 0..10 {
             assert_eq!(call(&gate, SECOND).await, "timeout");
         }
-        for _ in 0..5 {
-            let failing = async { Err::<(), _>(CallError::transient("unavailable", "", true)) };
-            assert_eq!(gate.complete(Caller::default(), failing).await.0.unwrap_err().code, "unavailable");
+        for _ in 0..4 {
+            assert!(fail(&gate).await.is_none());
         }
+        drop(fail(&gate).await.unwrap());
+        fail(&gate).await.unwrap().settle(false);
         assert_eq!(call(&gate, 4 * SECOND).await, CIRCUIT_OPEN);
         tokio::time::sleep(BreakerOptions::default().rest).await;
         assert_eq!(call(&gate, SECOND).await, "timeout");

@@ -12,6 +12,7 @@
 //!
 //! - **Invariant:** only an answer that ended normally completes a step.
 //! - **Invariant:** the class of an error comes from a status code or a structured body, never from message text.
+//! - **Invariant:** a circuit does not open while the provider answers a trivial request.
 //! - **Invariant:** no message from this crate contains a configured secret.
 //! - **Invariant:** a call that was made has a charge, and the charges of a report add up to its usage.
 //! - **Not here:** sessions.
@@ -35,6 +36,7 @@ mod settings;
 pub mod simulated;
 mod slots;
 mod supervisor;
+mod surrogates;
 mod wire;
 
 use std::{future::Future, pin::Pin, time::Duration};
@@ -56,8 +58,8 @@ pub use prices::{Billing, NO_PRICE, Price, Prices, Tariff, check_vendor};
 pub use proxy::Route;
 pub use relay::{InvalidParameter, Relay, UNSUPPORTED_PARAMETER, is_hint, parse_chat, parse_texts};
 pub use router::{
-    Answer, CallObserver, FinishedCall, FinishedEmbedding, Link, Lookup, ProviderOptions, ProviderStatus,
-    Router, RouterError, RouterOptions,
+    Answer, BatchLimits, CallObserver, FinishedCall, FinishedEmbedding, Link, Lookup, ProviderOptions,
+    ProviderStatus, Router, RouterError, RouterOptions,
 };
 pub use secrets::{RedactedObject, Redactor, Secret};
 pub use settings::{Effort, Header, ModelSettings, PromptCache, PromptCacheTtl, Settings, check_header};
@@ -372,6 +374,12 @@ pub trait Provider: Send + Sync + 'static {
     fn embed<'a>(&'a self, model: &'a str, texts: &'a [String]) -> EmbedFuture<'a> {
         let _ = (model, texts);
         Box::pin(async { Err(CallError::permanent("no_embeddings", "the provider has no embeddings")) })
+    }
+
+    /// How many texts the model takes in one call of [`Provider::embed`].
+    fn batch_limits(&self, model: &str) -> BatchLimits {
+        let _ = model;
+        BatchLimits::default()
     }
 
     /// Checks, without a call, that the model can read the files of a request.

@@ -3,17 +3,17 @@
 mod call;
 mod embed;
 mod meter;
+mod probe;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use machine::{CachedAnswer, Call, Failure, FailureClass, Report};
 use tokio::time::Instant;
 
-pub use self::embed::FinishedEmbedding;
+pub use self::embed::{BatchLimits, FinishedEmbedding};
 use crate::{
     BreakerOptions, BreakerState, CacheOptions, CacheStatus, CallError, Caller, Completion, PendingEntry,
     Prices, Provider, Redactor, Request, Reuse, SharedStore,
-    answer::Counts,
     cache::{self, Cache, Hit},
     gate::Gate,
 };
@@ -350,7 +350,7 @@ impl Router {
                 looked_up(not_found);
                 return Answer::at_once(Err(failure), report, None);
             }
-            let (result, mut call, took) = self.call((entry, link), &request, caller).await;
+            let (result, mut call, took, suspicion) = self.call((entry, link), &request, caller).await;
             caller.timeout = caller.timeout.map(|left| left.saturating_sub(took));
             match result {
                 Ok(mut completion) => {
@@ -377,6 +377,10 @@ impl Router {
                         call.answer = details.answer.map(|answer| self.kept_answer(&answer));
                     }
                     meter::add(&mut report, call);
+                    if let Some(suspicion) = suspicion {
+                        let probe = Box::pin(self.settle(suspicion, (entry, link), caller)).await;
+                        meter::add(&mut report, probe);
+                    }
                     last = Some(error);
                 }
             }
@@ -387,38 +391,6 @@ impl Router {
         let asked = asked || retry_after.is_none();
         let retry_after = retry_after.unwrap_or_default();
         Answer { result: Err(failure), retry_after, asked, report, pending: None }
-    }
-
-    /// Makes the smallest call that shows whether a provider accepts the key and knows the model: for an answer if
-    /// `is_chat`, and else for a vector. It passes no cache, limit or circuit breaker, and affects none. The caller's
-    /// supervisor learns what it uses.
-    ///
-    /// # Errors
-    ///
-    /// The provider did not respond, or has refused.
-    pub async fn probe(&self, link: &Link, is_chat: bool, caller: Caller<'_>) -> Result<(), CallError> {
-        let Some(entry) = self.providers.get(&link.provider) else {
-            let message = format!("provider {} is not configured", link.provider);
-            return Err(CallError::permanent("no_provider", message));
-        };
-        let request = Request {
-            provider: link.provider.clone(),
-            model: link.model.clone(),
-            prompt: "Say OK.".to_owned(),
-            // The least that all vendors accept.
-            max_tokens: 16,
-            ..Request::default()
-        };
-        let meter = self.meter(link, caller);
-        if !is_chat {
-            return embed::embed(entry, &meter, std::slice::from_ref(&request.prompt)).await.0.map(drop);
-        }
-        meter.progress(Counts::default().usage(request.prompt.len(), 0));
-        let mut result = entry.provider.complete(&request).await;
-        // A model that reasons uses up its tokens before it answers, but a call that is billed was accepted.
-        let is_billed = result.as_ref().is_err_and(|error| error.usage.is_some());
-        meter.end(result.as_mut().map(|completion| completion.usage));
-        if is_billed { Ok(()) } else { result.map(drop) }
     }
 
     /// Answers with what a provider has answered before. It costs nothing.

@@ -60,7 +60,7 @@ fn model_key(request: &Request) -> Digest {
 fn form_key(request: &Request) -> Digest {
     let Request { model, tools, schema, max_tokens, temperature, effort, .. } = request;
     let tools: Vec<_> = tools.iter().map(|tool| (&tool.name, &tool.description, &tool.arguments)).collect();
-    let form = (model, tools, schema, max_tokens, temperature, effort, request.relay.is_some());
+    let form = (model, tools, schema, max_tokens, temperature, effort, &request.relay);
     Digest(Sha256::digest(serde_json::to_vec(&form).unwrap_or_default()).into())
 }
 

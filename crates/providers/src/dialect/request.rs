@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::{
     Change, Dialect, PastTurn, VendorMessage,
     history::{append_correction, past},
-    opening, tools,
+    opening, schema, tools,
 };
 use crate::{Effort, PromptCache, PromptCacheTtl, Request, Tool, Wire};
 
@@ -53,7 +53,9 @@ pub(crate) struct VendorRequest<'a> {
     pub(crate) system: Cow<'a, str>,
     /// The earlier messages and the prompt. Never empty.
     pub(crate) messages: Vec<VendorMessage<'a>>,
-    pub(crate) schema: Option<&'a Value>,
+    pub(crate) schema: Option<Cow<'a, Value>>,
+    /// Whether the schema has the form that the vendor enforces.
+    pub(crate) is_strict: bool,
     /// Whether to ask for a JSON object without sending its schema.
     pub(crate) object: bool,
     pub(crate) temperature: Option<f64>,
@@ -70,6 +72,7 @@ impl<'a> VendorRequest<'a> {
     pub(crate) fn new(target: Target, dialect: Dialect, request: &'a Request) -> Self {
         let wire = target.wire;
         let (schema, object) = output_format(wire, dialect, request);
+        let strict = schema.and_then(|schema| strict_form(wire, dialect, request, schema));
         let tools: Vec<_> = request.tools.iter().map(|tool| tools::simplified(dialect, tool)).collect();
         let mut prompt = Cow::Borrowed(request.prompt.as_str());
         let mut system = opening::system(request);
@@ -104,7 +107,8 @@ impl<'a> VendorRequest<'a> {
             model: &request.model,
             system,
             messages: opening::messages(request, preface, prompt),
-            schema,
+            is_strict: strict.is_some(),
+            schema: strict.map(Cow::Owned).or_else(|| schema.map(Cow::Borrowed)),
             object,
             temperature: request.temperature.filter(|_| !dialect.has(Change::NoTemperature)),
             effort: request.effort.or(target.effort).filter(|_| !dialect.has(Change::NoEffort)),
@@ -119,6 +123,14 @@ impl<'a> VendorRequest<'a> {
     pub(crate) fn unless(&self, change: Change, value: impl Into<Value>) -> Option<Value> {
         (!self.dialect.has(change)).then(|| value.into())
     }
+}
+
+/// The form of the schema that the vendor enforces, unless the schema has to be sent as it is.
+fn strict_form(wire: Wire, dialect: Dialect, request: &Request, given: &Value) -> Option<Value> {
+    let strict = schema::strict(wire, given)?;
+    // Anthropic takes no other form. A client of OpenAI's format has chosen the form itself.
+    let is_wanted = !dialect.has(Change::NoStrict) && (request.relay.is_none() || strict == *given);
+    (wire == Wire::Anthropic || is_wanted).then_some(strict)
 }
 
 /// The schema for the field of the output format, and whether that field asks for any object instead.

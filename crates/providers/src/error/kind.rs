@@ -1,6 +1,6 @@
 //! The kinds of errors, and how vendors name them.
 
-use crate::{CallError, MALFORMED_OUTPUT};
+use crate::{CallError, MALFORMED_OUTPUT, UNSUPPORTED_FILE};
 
 /// How vendors without a code for it say that the prompt exceeds the context.
 const CONTEXT_PHRASES: [&str; 8] = [
@@ -16,7 +16,7 @@ const CONTEXT_PHRASES: [&str; 8] = [
 /// How local servers say, with status 500, that they cannot read what the model wrote.
 const UNREAD_PHRASES: [&str; 3] = ["parsing tool call", "parse tool call", "failed to parse input"];
 /// How local servers say that the request is the cause of a status 500.
-const REQUEST_PHRASES: [&str; 12] = [
+const REQUEST_PHRASES: [&str; 8] = [
     "schema",
     "grammar",
     "response_format",
@@ -25,10 +25,60 @@ const REQUEST_PHRASES: [&str; 12] = [
     "too long",
     "too large",
     "role not supported",
-    "image input",
-    "load image",
-    "process inputs",
-    "multimodal",
+];
+/// How they say that a picture is.
+const PICTURE_PHRASES: [&str; 5] =
+    ["image input", "load image", "process image", "process inputs", "multimodal"];
+
+/// Parts of the names with which vendors and gateways block a prompt or an answer.
+const BLOCKS: [&str; 18] = [
+    "contentfilter",
+    "policy",
+    "datainspection",
+    "responsibleai",
+    "moderation",
+    "guardrail",
+    "safety",
+    "flagged",
+    "jailbreak",
+    "promptinjection",
+    "modelarmor",
+    "prohibited",
+    "sensitive",
+    "blocklist",
+    "promptblocked",
+    "blockedprompt",
+    "contentblocked",
+    "blockedcontent",
+];
+/// Parts of the names with which they refuse what a request contains.
+const BAD_CONTENTS: [&str; 9] = [
+    "invalidprompt",
+    "invalidimage",
+    "invalidbase64",
+    "imagetoo",
+    "imageparse",
+    "imagefile",
+    "imagemediatype",
+    "downloadimage",
+    "dataresidency",
+];
+/// Parts of names that only say that the request is at fault.
+const REQUEST_FAULTS: [&str; 7] =
+    ["invalid", "notfound", "unsupported", "badrequest", "validation", "toolarge", "toolong"];
+/// Parts of names that only say that the vendor is at fault.
+const VENDOR_FAULTS: [&str; 11] = [
+    "overloaded",
+    "servererror",
+    "apierror",
+    "internal",
+    "unavailable",
+    "timeout",
+    "deadlineexceeded",
+    "badgateway",
+    "upstream",
+    "connection",
+    "aborted",
 ];
 
 /// The kind of an error.
@@ -40,8 +90,8 @@ pub(super) enum Kind {
     Withheld,
     Credentials,
     Unavailable,
-    /// Another request is in progress, or this one came too early. A retry may succeed; the vendor is
-    /// healthy.
+    /// Another request is in progress, or this one came too early or went wrong by chance. A retry may succeed; the
+    /// vendor is healthy.
     Conflict,
     Refused,
     Redirected,
@@ -57,6 +107,9 @@ impl Kind {
             Self::Refused if says(&CONTEXT_PHRASES) => Self::Context.error(message),
             Self::Refused if says(&["credit balance"]) => Self::Quota.error(message),
             Self::Unavailable if says(&UNREAD_PHRASES) => Self::Malformed.error(message),
+            Self::Unavailable if says(&PICTURE_PHRASES) => {
+                CallError::transient(UNSUPPORTED_FILE, message, false)
+            }
             Self::Unavailable if says(&CONTEXT_PHRASES) || says(&REQUEST_PHRASES) => {
                 CallError::transient("unavailable", message, false)
             }
@@ -95,10 +148,17 @@ impl Kind {
             Some(Self::Context)
         } else if has(&["toolusefailed", "jsonvalidatefailed", "outputparsefailed"]) {
             Some(Self::Malformed)
-        } else if has(&["contentfilter", "contentpolicy", "datainspection", "responsibleai"]) {
-            Some(Self::Withheld)
+        } else if has(&["modelerrorexception", "modelstreamerrorexception"]) {
+            Some(Self::Conflict)
         } else if has(&["authentication", "permission", "apikey", "unauthenticated", "unauthorized"]) {
             Some(Self::Credentials)
+        } else if has(&VENDOR_FAULTS) {
+            // The service that checks the content may be down itself.
+            None
+        } else if has(&BLOCKS) {
+            Some(Self::Withheld)
+        } else if has(&BAD_CONTENTS) {
+            Some(Self::Refused)
         } else {
             None
         }
@@ -119,24 +179,13 @@ impl Kind {
 
     /// Classifies by a name that only says which side is at fault.
     pub(super) fn general(name: &str) -> Option<Self> {
-        const VENDOR_FAULTS: [&str; 11] = [
-            "overloaded",
-            "servererror",
-            "apierror",
-            "internal",
-            "unavailable",
-            "timeout",
-            "deadlineexceeded",
-            "badgateway",
-            "upstream",
-            "connection",
-            "aborted",
-        ];
-        if VENDOR_FAULTS.iter().any(|part| name.contains(part)) {
+        let has = |parts: &[&str]| parts.iter().any(|part| name.contains(part));
+        if has(&VENDOR_FAULTS) {
             Some(Self::Unavailable)
-        } else if ["invalid", "notfound", "unsupported", "badrequest"].iter().any(|part| name.contains(part))
-        {
+        } else if has(&REQUEST_FAULTS) {
             Some(Self::Refused)
+        } else if has(&["blocked", "violation"]) {
+            Some(Self::Withheld)
         } else {
             None
         }
@@ -148,7 +197,7 @@ impl Kind {
             401 | 403 | 407 => Self::Credentials,
             402 => Self::Quota,
             404 | 405 | 410 | 501 | 505 => Self::Refused,
-            409 | 425 => Self::Conflict,
+            409 | 425 | 499 => Self::Conflict,
             413 => Self::Context,
             429 => Self::RateLimited,
             408 | 500..=599 => Self::Unavailable,

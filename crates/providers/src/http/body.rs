@@ -76,7 +76,7 @@ impl Body {
             },
             Self::Lines(line) if answer.has_ended || line.trim_ascii().is_empty() => Ok(()),
             Self::Lines(line) => read_line(wire, &line, answer),
-            Self::Whole(body) => match serde_json::from_slice(&body) {
+            Self::Whole(body) => match answer.parse(&body) {
                 Ok(value) => wire.read_value("", value, answer).map_err(malformed),
                 Err(_) if body.trim_ascii().starts_with(b"<") => {
                     let page = error::text_of(&String::from_utf8_lossy(&body));

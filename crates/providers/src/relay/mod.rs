@@ -58,12 +58,8 @@ pub(crate) enum Parameter<'a> {
 }
 
 impl Relay {
-    /// Adds the parameters to the body of a request.
-    ///
-    /// # Errors
-    ///
-    /// The wire format has no place for one that decides what the answer means.
-    pub(crate) fn write(&self, wire: Wire, body: &mut Value) -> Result<(), CallError> {
+    /// Its parameters, in the order in which they are written.
+    pub(crate) fn parameters(&self) -> impl Iterator<Item = Parameter<'_>> {
         let parameters = [
             self.top_p.map(Parameter::TopP),
             (!self.stop.is_empty()).then_some(Parameter::Stop(&self.stop)),
@@ -73,7 +69,16 @@ impl Relay {
             self.tool_choice.as_ref().map(Parameter::ToolChoice),
             self.is_serial.then_some(Parameter::SerialCalls(self.tool_choice.as_ref())),
         ];
-        for parameter in parameters.into_iter().flatten() {
+        parameters.into_iter().flatten()
+    }
+
+    /// Adds the parameters to the body of a request.
+    ///
+    /// # Errors
+    ///
+    /// The wire format has no place for one that decides what the answer means.
+    pub(crate) fn write(&self, wire: Wire, body: &mut Value) -> Result<(), CallError> {
+        for parameter in self.parameters() {
             if !wire.set_parameter(body, parameter) && parameter.is_binding() {
                 let (name, wire) = (parameter.name(), wire.name());
                 let message = format!("{name}: the wire format {wire} has no such parameter");

@@ -6,7 +6,10 @@ use machine::{Call, Pricing};
 use parking_lot::Mutex;
 
 use super::{FinishedCall, Link, Router, meter::Meter};
-use crate::{CallError, Caller, Completion, Delta, NO_PRICE, Request, Tariff, Usage, gate::Gate};
+use crate::{
+    CallError, Caller, Completion, Delta, NO_PRICE, Request, Tariff, Usage,
+    gate::{Gate, Suspicion},
+};
 
 impl Router {
     /// How the calls of a model are priced.
@@ -44,13 +47,14 @@ impl Router {
         }
     }
 
-    /// Makes a call when it is the caller's turn. Also returns its entry in the report, and how long it took.
-    pub(super) async fn call(
+    /// Makes a call when it is the caller's turn. Also returns its entry in the report, how long it took, and a
+    /// suspicion if its failure would open the circuit.
+    pub(super) async fn call<'a>(
         &self,
-        (gate, link): (&Gate, &Link),
+        (gate, link): (&'a Gate, &Link),
         request: &Request,
-        caller: Caller<'_>,
-    ) -> (Result<Completion, CallError>, Call, Duration) {
+        caller: Caller<'a>,
+    ) -> (Result<Completion, CallError>, Call, Duration, Option<Suspicion<'a>>) {
         let meter = self.meter(link, caller);
         let on_delta = |delta: Delta<'_>| {
             if let Delta::Used(tokens) = delta {
@@ -63,7 +67,7 @@ impl Router {
             meter.progress(Usage::default());
             gate.provider.complete_streaming(request, caller.timeout, Some(&on_delta), caller.intake).await
         };
-        let (mut result, took) = gate.complete(caller, completing).await;
+        let (mut result, took, suspicion) = gate.complete(caller, completing).await;
         // The next model of the chain may have to wait for a slot, whose holder may wait for this memory.
         caller.intake.filter(|_| result.is_err()).inspect(|intake| intake.settle(0));
         let call = meter.end(result.as_mut().map(|completion| completion.usage));
@@ -71,6 +75,6 @@ impl Router {
             let Link { provider, model } = link;
             observer.called(&FinishedCall { provider, model, took, result: &result });
         }
-        (result, call, took.unwrap_or_default())
+        (result, call, took.unwrap_or_default(), suspicion)
     }
 }

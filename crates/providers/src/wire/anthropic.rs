@@ -32,7 +32,7 @@ pub(super) fn body(request: &VendorRequest<'_>) -> Value {
         messages.extend(turn.later.iter().map(|message| message.written(part)));
     }
     let (thinking, effort) = reasoning(request);
-    let format = request.schema.map(|schema| json!({"type": "json_schema", "schema": schema}));
+    let format = request.schema.as_deref().map(|schema| json!({"type": "json_schema", "schema": schema}));
     let has_output_config = format.is_some() || effort.is_some();
     let mut body = fields([
         ("model", Some(request.model.into())),

@@ -65,8 +65,15 @@ impl Wire {
                 .map(|Ollama { embeddings, prompt_eval_count }| (embeddings, prompt_eval_count)),
         };
         let malformed = |message: String| CallError::transient("malformed_stream", message, true);
-        let (vectors, sent) =
-            read.map_err(|error| malformed(format!("the response has no vectors: {error}")))?;
+        let (vectors, sent) = read.map_err(|error| {
+            // Gateways report a refusal with status 200.
+            let reported =
+                serde_json::from_slice(body).ok().and_then(|body: Value| crate::error::in_body(&body));
+            match reported {
+                Some(reported) => reported.during_answer(),
+                None => malformed(format!("the response has no vectors: {error}")),
+            }
+        })?;
         if vectors.len() != texts.len() {
             return Err(malformed(format!(
                 "the response has {} vectors for {} texts",
@@ -144,6 +151,8 @@ mod tests {
         assert_eq!(read(Wire::Gemini, json!({"embeddings": values})), expected);
         assert_eq!(read(Wire::Ollama, json!({"embeddings": [[1, 0.5], [2, 0.25]]})), expected);
         let error = read(Wire::Ollama, json!({"embeddings": [[1]]})).unwrap_err();
+        let refusal = json!({"error": {"code": 400, "message": "too many inputs"}});
+        assert_eq!(read(Wire::OpenAi, refusal).unwrap_err().code, "refused");
         assert_eq!(error.message, "the response has 1 vectors for 2 texts");
     }
 }

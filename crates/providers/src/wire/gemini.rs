@@ -31,7 +31,7 @@ pub(super) fn body(request: &VendorRequest<'_>) -> Value {
         ("temperature", request.temperature.map(Value::from)),
         ("maxOutputTokens", request.max_tokens.map(Value::from)),
         ("responseMimeType", is_json.then(|| "application/json".into())),
-        ("responseJsonSchema", request.schema.cloned()),
+        ("responseJsonSchema", request.schema.as_deref().cloned()),
         ("thinkingConfig", request.effort.map(|effort| thinking(effort, request))),
     ]);
     let tools = request.tools.iter().map(|tool| {
@@ -162,8 +162,7 @@ struct Content {
 #[serde(rename_all = "camelCase")]
 struct Part {
     text: Option<String>,
-    #[serde(default)]
-    thought: bool,
+    thought: Option<bool>,
     function_call: Option<Call>,
     thought_signature: Option<String>,
 }
@@ -259,6 +258,7 @@ fn read_piece(piece: Piece, answer: &mut Answer) {
 
 fn read_part(part: Part, answer: &mut Answer) {
     let Part { text, thought, function_call, thought_signature: signature } = part;
+    let thought = thought.unwrap_or_default();
     if let Some(call) = function_call {
         answer.add_text(&text.filter(|_| !thought).unwrap_or_default());
         answer.add_call(call.read(signature));

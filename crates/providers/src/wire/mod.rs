@@ -166,7 +166,7 @@ impl Wire {
         if event.data.trim().is_empty() {
             return Ok(());
         }
-        let data: Value = serde_json::from_str(&event.data)?;
+        let data = answer.parse(event.data.as_bytes())?;
         self.read_value(&event.name, data, answer)
     }
 

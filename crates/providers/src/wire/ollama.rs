@@ -20,7 +20,7 @@ pub(super) fn body(request: &VendorRequest<'_>) -> Value {
         ("model", Some(request.model.into())),
         ("messages", Some(messages.into())),
         ("tools", functions(&request.tools)),
-        ("format", request.schema.cloned().or_else(|| request.object.then(|| "json".into()))),
+        ("format", request.schema.as_deref().cloned().or_else(|| request.object.then(|| "json".into()))),
         (
             "options",
             Some(fields([
@@ -97,8 +97,7 @@ fn turn(turn: &PastTurn<'_>) -> Vec<Value> {
 #[derive(Debug, Deserialize)]
 pub(super) struct Line {
     message: Option<Message>,
-    #[serde(default)]
-    done: bool,
+    done: Option<bool>,
     done_reason: Option<String>,
     #[serde(default, deserialize_with = "tokens")]
     prompt_eval_count: Option<u64>,
@@ -151,7 +150,7 @@ pub(super) fn read(line: Line, answer: &mut Answer) {
         received: line.eval_count,
         ..Counts::default()
     });
-    if line.done {
+    if line.done == Some(true) {
         answer.has_ended = true;
         // Older servers do not send a reason.
         let reason = line.done_reason.as_deref().unwrap_or("stop");

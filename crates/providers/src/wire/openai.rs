@@ -27,10 +27,13 @@ pub(super) fn body(request: &VendorRequest<'_>) -> Value {
     let messages: Vec<Value> = system.into_iter().chain(opening).chain(turns).collect();
     let limit = request.max_tokens.map(Value::from);
     let (older, newer) = if dialect.has(Change::NewLimitName) { (None, limit) } else { (limit, None) };
-    let format = match request.schema {
-        // Not `strict`, which only supports schemas with all fields required and no additional properties.
+    let format = match request.schema.as_deref() {
         Some(schema) => {
-            Some(json!({"type": "json_schema", "json_schema": {"name": "answer", "schema": schema}}))
+            let mut named = json!({"name": "answer", "schema": schema});
+            if request.is_strict {
+                named["strict"] = true.into();
+            }
+            Some(json!({"type": "json_schema", "json_schema": named}))
         }
         None => request.object.then(|| json!({"type": "json_object"})),
     };

@@ -14,10 +14,10 @@ use crate::{
 const REASONING: &str = "reasoning";
 
 pub(super) fn body(request: &VendorRequest<'_>) -> Value {
-    let format = match request.schema {
-        Some(schema) => {
-            Some(json!({"type": "json_schema", "name": "answer", "schema": schema, "strict": false}))
-        }
+    let format = match request.schema.as_deref() {
+        Some(schema) => Some(
+            json!({"type": "json_schema", "name": "answer", "schema": schema, "strict": request.is_strict}),
+        ),
         None => request.object.then(|| json!({"type": "json_object"})),
     };
     let tools = request.tools.iter().map(|tool| {

@@ -3,10 +3,14 @@
 #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 mod answers;
+mod batches;
 mod charges;
+mod circuits;
+mod halves;
 mod history;
 mod messages;
 mod refusals;
+mod results;
 mod tools;
 mod wires;
 
@@ -218,7 +222,8 @@ async fn chain_falls_back_and_opens_the_circuit_of_a_failing_provider() {
         let answer = router.ask("executor", request("hello"), Caller::default(), None).await;
         assert!(answer.result.is_ok());
         let report = answer.report;
-        assert_eq!((report.provider.as_str(), report.calls.len()), ("good", 2));
+        // The fifth failure is followed by a trivial request.
+        assert_eq!((report.provider.as_str(), report.calls.len()), ("good", if ask == 4 { 3 } else { 2 }));
         let code = report.calls[0].failure.as_ref().unwrap().code.clone();
         assert_eq!(code, if ask < 5 { "unavailable" } else { "circuit_open" });
     }

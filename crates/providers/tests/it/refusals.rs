@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use axum::{http::StatusCode, response::IntoResponse as _};
-use providers::{Provider as _, Request, Turn, Wire};
+use providers::{Provider as _, Request, Turn, Wire, parse_chat};
 use serde_json::{Value, json};
 
 use crate::{
@@ -155,5 +155,38 @@ async fn a_refusal_that_no_change_cures_fails_and_teaches_nothing() {
         let error = provider.complete(&request()).await.unwrap_err();
         assert!(error.code == "refused" && error.message.contains("Oslo") && !error.unhealthy, "{error}");
         assert_eq!((error.details.unwrap().adjustments.len(), vendor.bodies().len()), (1, requests));
+    }
+}
+
+#[tokio::test]
+async fn a_schema_is_strict_unless_the_vendor_refuses_that() {
+    let schema = json!({"type": "object", "required": ["ok"], "properties": {"ok": {"type": "boolean"}}});
+    let asked = Request { schema: Some(schema), json: true, ..request() };
+    for (wire, pointer) in [(Wire::OpenAi, "/response_format/json_schema"), (Wire::Responses, "/text/format")]
+    {
+        let refuses = |body: &Value| body.to_string().contains("\"strict\":true");
+        let vendor = refusing(wire, "strict is not supported", refuses).await;
+        assert_eq!(vendor.ask(wire, &asked).await.unwrap().adjustments.len(), 1, "{wire:?}");
+        let sent = |number| vendor.seen(number).body.pointer(pointer).unwrap()["schema"].clone();
+        assert_eq!(sent(0)["additionalProperties"], false, "{wire:?}");
+        assert_eq!(Some(sent(1)), asked.schema, "{wire:?}");
+    }
+}
+
+#[tokio::test]
+async fn only_the_hint_that_is_refused_is_left_out() {
+    let chat = json!({"messages": [{"role": "user", "content": "Hi"}], "reasoning_effort": "none",
+        "verbosity": "low", "top_p": 0.5, "stop": "END"});
+    let asked = parse_chat(chat).unwrap();
+    type Refuses = fn(&Value) -> bool;
+    let refusals: [(&str, Refuses, &[&str]); 3] = [
+        ("unknown: reasoning_effort", |body| has(body, "reasoning_effort"), &["verbosity", "top_p", "stop"]),
+        ("unknown: verbosity", |body| has(body, "verbosity"), &["reasoning_effort", "top_p", "stop"]),
+        ("no", |body| has(body, "verbosity"), &["stop"]),
+    ];
+    for (message, refuses, kept) in refusals {
+        let vendor = refusing(Wire::OpenAi, message, refuses).await;
+        vendor.ask(Wire::OpenAi, &asked).await.unwrap();
+        assert!(kept.iter().all(|name| has(&vendor.seen(1).body, name)), "{message}");
     }
 }

@@ -14,7 +14,8 @@ use axum::{
 use futures_util::{StreamExt as _, stream};
 use machine::FailureClass;
 use providers::{
-    CallError, Completion, HttpOptions, HttpProvider, Provider as _, Redactor, Request, Secret, Usage, Wire,
+    BreakerOptions, CacheOptions, CallError, Completion, HttpOptions, HttpProvider, Link, Prices,
+    Provider as _, ProviderOptions, Redactor, Request, RouterOptions, Secret, Usage, Wire,
 };
 use serde_json::{Value, json};
 
@@ -62,6 +63,21 @@ impl Vendor {
         self.provider(wire).complete(request).await
     }
 
+    /// A router whose only model, `p/m`, is at this vendor.
+    pub(crate) fn router(&self, wire: Wire) -> providers::Router {
+        let provider = Arc::new(self.provider(wire));
+        let provider = ProviderOptions { provider, concurrency: 8, breaker: BreakerOptions::default() };
+        let options = RouterOptions {
+            roles: [("default".to_owned(), vec![link()])].into(),
+            prices: Prices::default(),
+            redactor: Redactor::default(),
+            cache: CacheOptions::default(),
+            shared: None,
+            observer: None,
+        };
+        providers::Router::new([("p".to_owned(), provider)].into(), options).unwrap()
+    }
+
     pub(crate) fn provider(&self, wire: Wire) -> HttpProvider {
         let options = HttpOptions {
             wire,
@@ -75,6 +91,15 @@ impl Vendor {
         };
         HttpProvider::new(options, Redactor::default()).unwrap()
     }
+}
+
+pub(crate) fn link() -> Link {
+    Link { provider: "p".into(), model: "m".into() }
+}
+
+pub(crate) fn failing(status: u16, message: &str) -> Response {
+    let body = json!({"error": {"message": message}}).to_string();
+    Response::builder().status(status).body(Body::from(body)).unwrap()
 }
 
 pub(crate) fn streamed(pieces: Vec<String>, stays_open: bool) -> Response {
