@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use machine::{Failure, FailureClass, limits};
+use machine::{Failure, FailureClass, Pause, limits};
 use tools::Caller;
 use workflow::Use;
 
-use crate::job::Job;
+use crate::{job::Job, outcome::wait_ms};
 
 /// Checks that a tenant may use something, such as a queue or a workflow.
 pub(crate) fn check_policy(job: &Job, tenant: &str, used: &Use) -> Result<(), Failure> {
@@ -24,6 +24,11 @@ pub(crate) fn caller(job: &Job) -> Result<Option<Caller>, Failure> {
             bytes_max: limits::LARGE_VALUE_BYTES_MAX,
         })
     })
+}
+
+/// How long the next attempt has to wait after a request or call has failed.
+pub(crate) fn pause(error: &tools::Error) -> Pause {
+    Pause { wait_ms: wait_ms(error.retry_after), untried: error.code == providers::SECRET_STORE_UNAVAILABLE }
 }
 
 /// The failure of a step whose request or call has failed.

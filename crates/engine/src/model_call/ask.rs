@@ -22,7 +22,7 @@ use crate::{
     job::Job,
     outcome::{permanent, wait_ms},
     permits::{Permit, WaitFlag},
-    values::truncated_results,
+    values::shortened_results,
 };
 
 /// What the models have replied to a [`Query`], with what it takes to judge that.
@@ -98,12 +98,12 @@ async fn ask_chat(
     caller: Caller<'_>,
     permit: &mut Permit<'_>,
 ) -> Answer {
-    let truncated = chat.request.turns.last().map(truncated_results).unwrap_or_default();
+    let shortened = shortened_results(&chat.request.turns);
     let mut answer = match chat.transcript.take() {
         Some(transcript) => send_with_transcript(job, agent, chat, transcript, caller, permit).await,
         None => send(job, agent, chat, caller, permit).await,
     };
-    answer.report.calls.iter_mut().for_each(|call| call.adjustments.extend_from_slice(&truncated));
+    answer.report.calls.iter_mut().for_each(|call| call.adjustments.extend_from_slice(&shortened));
     answer
 }
 

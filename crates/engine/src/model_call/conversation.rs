@@ -3,7 +3,7 @@
 //! The context begins at the same exchange for as long as it fits, and then loses its older half. Vendors cache the
 //! beginning of a request, so a context that moved with every message would be paid in full each time.
 
-use std::{collections::VecDeque, mem::take, time::Duration};
+use std::{collections::VecDeque, mem::take};
 
 use bytes::Bytes;
 use machine::{
@@ -16,14 +16,17 @@ use serde_json::{Value, json};
 use workers::conversation::{Question, Summary, UsedTool, Window, late_note, tokens};
 use workflow::{ConversationSettings, OnOverflow};
 
-use super::withdrawal::Withdrawals;
+use super::{
+    omissions::{CONTEXT_EXCEEDED, History, Omissions, add_report, time_left},
+    withdrawal::Withdrawals,
+};
 use crate::{
     job::Job,
     outcome::{check_value_len, permanent},
+    values::whole_text,
     waiting_turns::WaitingTurns,
 };
 
-const CONTEXT_EXCEEDED: &str = "context_exceeded";
 /// Maximum size of the exchanges in a context, in bytes. A picture has few tokens, however large it is.
 const CONTEXT_BYTES_MAX: u64 = limits::LARGE_VALUE_BYTES_MAX as u64;
 
@@ -46,6 +49,8 @@ pub(super) struct Conversation {
     /// Whether the session is a trial, which adds nothing.
     is_trial: bool,
     summary: Summary,
+    /// The hash of the summary that the request has.
+    sent_summary: Option<u128>,
     /// The summary that a model has written after the answer.
     new_summary: Option<String>,
     /// Says that later messages were answered first.
@@ -53,12 +58,13 @@ pub(super) struct Conversation {
     withdrawals: Withdrawals,
     /// The calls that have led to the answer.
     tools: Vec<UsedTool>,
+    pub(super) omissions: Omissions,
 }
 
 /// Adds the earlier exchanges to a request, whose files have the JSON `files`. `None` if it is no longer needed.
 pub(super) fn join(
     job: &Job,
-    settings: ConversationSettings,
+    (role, settings): (&str, ConversationSettings),
     request: &mut Request,
     files: &str,
 ) -> Result<Option<Box<Conversation>>, Failure> {
@@ -87,6 +93,11 @@ pub(super) fn join(
             question_billed,
             has_turns,
             is_trial: rows.session.trial().is_some(),
+            omissions: Omissions::new(
+                &job.context.services.router,
+                role,
+                &rows.values.omissions(rows.row.detail),
+            ),
             ..Default::default()
         });
         if has_turns {
@@ -137,18 +148,22 @@ impl Conversation {
         if self.has_turns {
             let first = self.row.exchanges + 1 - context.len() as u64;
             self.summary = Summary::read(view, &self.row, first, self.settings.context_tokens);
-            let content = self.summary.message().map(|text| vec![Content::Text(text)]);
+            let text = self.summary.message();
+            self.sent_summary = text.as_deref().map(|text| machine::hash(&[text]));
+            let content = text.map(|text| vec![Content::Text(text)]);
             request.messages.extend(content.map(|content| Message { role: Role::User, content }));
         }
         for exchange in context.iter().rev() {
             let texts = view.content(&exchange.question).zip(view.content(&exchange.answer));
             let (question, answer) = texts.ok_or_else(|| self.deleted())?;
-            request.messages.extend(messages(&question, &answer).map_err(|reason| {
+            let (messages, left_out) = messages(&question, &answer).map_err(|reason| {
                 permanent(
                     "value_unavailable",
                     format!("conversation {:?} cannot be read: {reason}", self.name),
                 )
-            })?);
+            })?;
+            request.messages.extend(messages);
+            self.omissions.recall(&left_out);
             self.sent.push_back(exchange.tokens);
         }
         Ok(true)
@@ -192,11 +207,13 @@ impl Conversation {
     ) -> Answer {
         let (mut earlier, mut was_asked) = (Report::default(), false);
         loop {
-            let mut answer = job.context.services.router.ask(role, request.clone(), caller, reuse).await;
+            let history =
+                History { first: self.first(), exchanges: self.sent.len(), summary: self.sent_summary };
+            let router = &job.context.services.router;
+            let mut answer = self.omissions.ask(router, (role, &request, history), caller, reuse).await;
             let (report, left_out) = (&mut answer.report, self.left_out());
             report.calls.iter_mut().for_each(|call| call.adjustments.extend(left_out.clone()));
-            let took = Duration::from_millis(report.calls.iter().map(|call| call.latency_ms).sum());
-            caller.timeout = caller.timeout.map(|left| left.saturating_sub(took));
+            caller.timeout = time_left(caller.timeout, report);
             add_report(report, 0, earlier);
             answer.asked |= was_asked;
             let may_halve = self.settings.on_overflow == OnOverflow::Trim && !self.sent.is_empty();
@@ -307,43 +324,44 @@ impl Conversation {
 
     /// The user's message, with what has happened since.
     fn stored_question(&self) -> Bytes {
-        if self.tools.is_empty() && self.late_note.is_empty() {
+        let omissions = self.omissions.for_exchange().filter(|_| self.has_turns);
+        if self.tools.is_empty() && self.late_note.is_empty() && omissions.is_none() {
             return self.question.clone();
         }
-        let more = format!(r#","tools":{},"note":{}}}"#, json!(self.tools), json!(self.late_note));
+        let left_out = omissions.map(|stored| format!(r#","left_out":{stored}"#)).unwrap_or_default();
+        let more = format!(r#","tools":{},"note":{}{left_out}}}"#, json!(self.tools), json!(self.late_note));
         let open = self.question.strip_suffix(b"}").unwrap_or_default();
         offload(open.len(), || [open, more.as_bytes()].concat()).into()
     }
 }
 
-/// Inserts the calls of another report at this place, and adds what they have used.
-fn add_report(report: &mut Report, place: usize, other: Report) {
-    drop(report.calls.splice(place..place, other.calls));
-    report.usage += other.usage;
-    report.token_details += other.token_details;
-}
-
 fn used_tools(turns: Vec<Turn>, context_tokens: u64) -> Vec<UsedTool> {
     let calls = turns.into_iter().flat_map(|turn| turn.calls.into_iter().zip(turn.results));
     let mut tools: Vec<_> = calls
-        .map(|(call, result)| UsedTool { name: call.tool, arguments: call.arguments, result: result.text })
+        .map(|(call, result)| UsedTool {
+            name: call.tool,
+            arguments: call.arguments,
+            result: whole_text(&result),
+        })
         .collect();
     UsedTool::fit(&mut tools, context_tokens);
     tools
 }
 
-/// The messages of a stored exchange. The user's has the parts that it had when it was new, in the same order.
-fn messages(question: &[u8], answer: &[u8]) -> Result<[Message; 2], String> {
+/// The messages of a stored exchange, and its omissions. The user's has the parts that it had when it was new, in the
+/// same order.
+fn messages(question: &[u8], answer: &[u8]) -> Result<([Message; 2], Value), String> {
     let mut question: Question = serde_json::from_slice(question).map_err(|error| error.to_string())?;
     let mut content = parse_files(question.files.take()).map_err(|error| error.to_string())?;
     content.extend(Some(question.text()).filter(|text| !text.is_empty()).map(Content::Text));
     let answer: String = serde_json::from_slice(answer).map_err(|error| error.to_string())?;
     // A handler may return an empty text, which vendors refuse.
     let answer = if answer.trim().is_empty() { "[no answer]".to_owned() } else { answer };
-    Ok([
+    let messages = [
         Message { role: Role::User, content },
         Message { role: Role::Assistant, content: vec![Content::Text(answer)] },
-    ])
+    ];
+    Ok((messages, question.left_out))
 }
 
 #[cfg(test)]

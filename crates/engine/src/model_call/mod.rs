@@ -16,13 +16,18 @@ mod conversation;
 mod descriptions;
 mod embedding;
 mod messages;
+mod omissions;
 mod prepare;
 mod relay;
 mod reserve;
 mod resolve;
+mod search;
+mod sloppy_schema;
 mod transcript;
 mod validation;
 mod withdrawal;
+
+use std::ops::ControlFlow;
 
 use ids::TraceContext;
 use machine::Failure;
@@ -31,6 +36,7 @@ use workflow::Agent;
 
 use self::{
     ask::{Progress, ask},
+    descriptions::with_mcp_tools,
     prepare::prepare,
     reserve::{Verdict, reserve},
     resolve::resolve,
@@ -50,6 +56,10 @@ pub(crate) async fn run(
     trace: TraceContext,
     permit: &mut Permit<'_>,
 ) -> Result<Plan, Failure> {
+    let (agent, timeout_ms) = match Box::pin(with_mcp_tools(job, agent, timeout_ms, permit)).await? {
+        ControlFlow::Continue(described) => described,
+        ControlFlow::Break(plan) => return Ok(plan),
+    };
     let Some((call, query)) = Box::pin(prepare(job, agent, timeout_ms, permit)).await? else {
         return Ok(Plan::Gone);
     };

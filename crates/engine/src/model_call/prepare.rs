@@ -2,6 +2,8 @@
 //!
 //! The line comes first, so that a call holds no rendered prompt while it waits, and no permit that other tenants need.
 
+use std::borrow::Cow;
+
 use ids::Seq;
 use machine::{EventData, Failure, NodeKind, Read as _, Usage};
 use providers::{Content, EMPTY_ANSWER, MALFORMED_OUTPUT, Request, Reuse, Turn};
@@ -71,16 +73,13 @@ pub(super) struct Chat {
 /// Builds the request once its tenant's line has room for it; `None` if it is no longer needed.
 pub(super) async fn prepare(
     job: &Job,
-    agent: &Agent,
+    agent: Cow<'_, Agent>,
     timeout_ms: u64,
     permit: &mut Permit<'_>,
 ) -> Result<Option<(Box<ModelCall>, Query)>, Failure> {
     let session =
         job.read(|rows| Ok((rows.session.tenant.clone(), rows.session.next_seq, Claim::read(job, rows))))?;
     let Some((tenant, since, mut claim)) = session else { return Ok(None) };
-    let Some(agent) = Box::pin(descriptions::with_mcp_tools(job, agent, permit)).await? else {
-        return Ok(None);
-    };
     enter_line(job, &tenant, &agent.role, permit).await;
     let mut agent = agent.into_owned();
     if agent.tools.iter().any(Tool::is_incomplete) {
@@ -138,7 +137,9 @@ async fn chat(job: &Job, agent: &Agent) -> Result<Option<Query>, Failure> {
     let mut conversation = None;
     if let Some(settings) = agent.conversation {
         let files = files_json.as_deref().unwrap_or("null");
-        let Some(joined) = conversation::join(job, settings, &mut request, files)? else { return Ok(None) };
+        let Some(joined) = conversation::join(job, (&agent.role, settings), &mut request, files)? else {
+            return Ok(None);
+        };
         conversation = Some(joined);
     }
     if agent.messages.is_some() && !request.ends_with_user() {

@@ -15,6 +15,7 @@ use super::{
 use crate::{
     job::Job,
     outcome::{Plan, check_len, completed, failed, failed_with_pause, wait_ms},
+    values::with_omissions,
 };
 
 /// The outcome of the attempt, with the report of what its calls have used.
@@ -37,7 +38,7 @@ async fn resolve_chat(job: &Job, agent: &Agent, chat: &Chat, answer: Answer) -> 
     let resolution = match result {
         Ok(completion) => {
             let mut resolution = match &completion.tool_calls {
-                Some(turn) => tool_calls(job, agent, turn, chat.calls_before, &mut report).await,
+                Some(turn) => tool_calls(job, agent, turn, chat, &mut report).await,
                 None => text(job, &agent.output, &completion.text).await,
             };
             if resolution.is_err() || chat.is_last_turn && completion.tool_calls.is_some() {
@@ -83,12 +84,13 @@ async fn tool_calls(
     job: &Job,
     agent: &Agent,
     turn: &Turn,
-    calls_before: usize,
+    chat: &Chat,
     report: &mut Report,
 ) -> Result<Resolution, Failure> {
-    let calls = validation::check_tool_calls(job, agent, turn, calls_before).await?;
+    let calls = validation::check_tool_calls(job, agent, turn, chat.calls_before).await?;
     let mut adjustments = Vec::new();
-    let answer = stored(turn, &mut adjustments)?;
+    let omissions = chat.conversation.as_ref().and_then(|conversation| conversation.omissions.for_turn());
+    let answer = with_omissions(stored(turn, &mut adjustments)?, omissions);
     if let Some(call) = answering_call(report) {
         call.adjustments.append(&mut adjustments);
     }

@@ -28,7 +28,12 @@ pub(super) async fn check_tool_calls(
             let known: Vec<&str> = agent.tools.iter().map(|tool| tool.name.as_str()).collect();
             return Err(malformed(format!("unknown tool `{}`; available: {}", call.tool, known.join(", "))));
         };
-        check_arguments(job, call, &agent.tools[index].arguments).await?;
+        let tool = &agent.tools[index];
+        match check_arguments(job, call, &tool.arguments).await {
+            // The schema is at fault, and only its MCP server can mend it. That checks the arguments anyway.
+            Err(failure) if tool.listing.is_some() && failure.class == FailureClass::Permanent => {}
+            checked => checked?,
+        }
         calls.push(u16::try_from(index).unwrap_or(u16::MAX));
     }
     Ok(calls)

@@ -56,7 +56,7 @@ impl Withdrawals {
                 _ => Err("This call was not made. Repeat it if it is still needed."),
             };
             let (Ok(text) | Err(text)) = result;
-            results.push(ToolResult { text: text.to_owned(), failed: result.is_err() });
+            results.push(ToolResult { text: text.to_owned(), rest: Vec::new(), failed: result.is_err() });
         }
         request.turns.push(Turn { results, ..turn.clone() });
         request.idempotency_key.push_str("/w");

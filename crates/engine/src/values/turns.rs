@@ -7,23 +7,22 @@ use std::{
 
 use bytes::Bytes;
 use ids::{Digest, ScopeId, Seq, SessionId, StepId};
-use machine::{EventData, Key, NodeKind, OutputRef, Read, Row, StepDetail};
+use machine::{EventData, Key, NodeKind, OutputRef, Read, Row, StepDetail, limits};
 use offload::offload;
-use providers::{ToolResult, Turn};
+use providers::Turn;
 use quick_cache::{
     DefaultHashBuilder, OptionsBuilder, Weighter,
     sync::{Cache, DefaultLifecycle},
 };
 use serde_json::Value;
 
-use super::{CONVERSATION_BYTES_MAX, Error, JsonWriter, Values};
+use super::{
+    CONVERSATION_BYTES_MAX, Error, Values,
+    results::{FILES_BYTES_MAX, RESULT_BYTES_MAX, drop_files, text_len},
+};
 
-/// Maximum size of a tool output that a model sees, in bytes.
-const RESULT_BYTES_MAX: usize = 64 << 10;
-/// Maximum size of one character in JSON, in bytes: two escapes such as `\ud83d`.
-const ESCAPED_BYTES_MAX: usize = 12;
-/// JSON of this size has more text than a model sees, even if every byte of that is an escape.
-const RESULT_JSON_BYTES_MAX: usize = 6 * RESULT_BYTES_MAX + 4 * ESCAPED_BYTES_MAX;
+/// How the JSON of a turn begins if its request has lacked what a vendor refuses.
+const OMISSIONS: &str = r#"{"left_out":"#;
 /// Approximate memory of all cached conversations, in bytes.
 const CACHE_BYTES: u64 = 128 << 20;
 /// So few that the cache does not divide its memory into parts, of which none would have room for a long one.
@@ -57,7 +56,7 @@ struct Size;
 
 impl Weighter<(SessionId, Digest), Conversation> for Size {
     fn weight(&self, _: &(SessionId, Digest), conversation: &Conversation) -> u64 {
-        (conversation.bytes + conversation.turns.len() * 1_024) as u64
+        (conversation.bytes + conversation.file_bytes + conversation.turns.len() * 1_024) as u64
     }
 }
 
@@ -66,9 +65,32 @@ impl Weighter<(SessionId, Digest), Conversation> for Size {
 struct Conversation {
     turns: Vec<Arc<StoredTurn>>,
     bytes: usize,
+    /// The size of the files in its results, which `bytes` does not count.
+    file_bytes: usize,
+}
+
+impl Conversation {
+    /// Adds a turn. If the files then have no room, the oldest go until half of it is free: vendors cache the beginning
+    /// of a request, so that should rarely change.
+    fn push(&mut self, mut stored: StoredTurn) {
+        if stored.file_bytes > FILES_BYTES_MAX {
+            stored.drop_files();
+        }
+        self.file_bytes += stored.file_bytes;
+        if self.file_bytes > FILES_BYTES_MAX {
+            for older in self.turns.iter_mut().filter(|older| older.file_bytes > 0) {
+                if self.file_bytes > FILES_BYTES_MAX / 2 {
+                    self.file_bytes -= older.file_bytes;
+                    Arc::make_mut(older).drop_files();
+                }
+            }
+        }
+        self.turns.push(Arc::new(stored));
+    }
 }
 
 /// A turn, and what its event says.
+#[derive(Clone, Default)]
 struct StoredTurn {
     turn: Turn,
     /// The [`arguments_hash`] of each call.
@@ -78,6 +100,14 @@ struct StoredTurn {
     previous: Option<Seq>,
     digest: Digest,
     bytes: usize,
+    file_bytes: usize,
+}
+
+impl StoredTurn {
+    fn drop_files(&mut self) {
+        drop_files(&mut self.turn);
+        self.file_bytes = 0;
+    }
 }
 
 /// Empties the cache of conversations. Rows that cannot be read look like missing ones, so it may hold a wrong result.
@@ -92,35 +122,11 @@ fn arguments_hash(arguments: &str) -> u128 {
     machine::hash(&[&value.to_string()])
 }
 
-/// What a model sees of the beginning of an output, behind a note: of a string its text, of any other value the JSON.
-fn readable(note: String, json: &[u8], is_cut: bool) -> String {
-    // The cut may be within a character or an escape.
-    let closed = |dropped: usize| [&json[..json.len().saturating_sub(dropped)], &b"\""[..]].concat();
-    let text: Option<String> = match (json.starts_with(b"\""), is_cut) {
-        (true, true) => {
-            (0..ESCAPED_BYTES_MAX).find_map(|dropped| serde_json::from_slice(&closed(dropped)).ok())
-        }
-        (true, false) => serde_json::from_slice(json).ok(),
-        (false, _) => None,
-    };
-    let text = text.unwrap_or_else(|| String::from_utf8_lossy(json).into_owned());
-    let text = if note.is_empty() { text } else { note + &text };
-    if text.len() <= RESULT_BYTES_MAX {
-        return text;
-    }
-    let end = text.floor_char_boundary(RESULT_BYTES_MAX);
-    format!("{}\n[truncated after {end} bytes]", &text[..end])
-}
-
-/// A sentence for each result of a turn that the model sees only the beginning of.
-pub(crate) fn truncated_results(turn: &Turn) -> Vec<String> {
-    // Only the note about the truncation makes a result exceed the limit.
-    let calls =
-        turn.calls.iter().zip(&turn.results).filter(|(_, result)| result.text.len() > RESULT_BYTES_MAX);
-    let kib = RESULT_BYTES_MAX >> 10;
-    calls
-        .map(|(call, _)| format!("the result of `{}` was truncated to {kib} KiB, and says so", call.tool))
-        .collect()
+/// The JSON of a turn with what [`Values::omissions`] is to return, if that has room.
+pub(crate) fn with_omissions(turn: Bytes, omissions: Option<Value>) -> Bytes {
+    let Some((omissions, fields)) = omissions.zip(turn.strip_prefix(b"{")) else { return turn };
+    let json = [format!("{OMISSIONS}{omissions},").as_bytes(), fields].concat();
+    if json.len() <= limits::VALUE_BYTES_MAX { json.into() } else { turn }
 }
 
 impl<R: Read> Values<'_, R> {
@@ -134,8 +140,19 @@ impl<R: Read> Values<'_, R> {
         let latest = self.stored_turn(answered)?;
         let mut conversation = self.turns_before(&latest)?;
         self.append(&mut conversation, latest)?;
-        let Conversation { turns, bytes } = conversation;
+        let Conversation { turns, bytes, .. } = conversation;
         Ok(offload(bytes, || turns.iter().map(|stored| stored.turn.clone()).collect()))
+    }
+
+    /// What the request of an agent's last turn has lacked after a refusal; null if nothing.
+    pub(crate) fn omissions(&self, detail: StepDetail) -> Value {
+        let StepDetail::Turn { answered, .. } = detail else { return Value::Null };
+        let event = self.view.event(self.session, answered);
+        let read = || {
+            let json = event.as_ref()?.data.value()?.strip_prefix(OMISSIONS.as_bytes())?;
+            serde_json::Deserializer::from_slice(json).into_iter::<Value>().next()?.ok()
+        };
+        read().unwrap_or_default()
     }
 
     /// The turn of an event, without its results.
@@ -149,7 +166,8 @@ impl<R: Read> Values<'_, R> {
         let answer = self.view.content(answer).ok_or(Error::MissingChunk)?;
         let turn: Turn = serde_json::from_slice(&answer).map_err(|_| Error::NotJson)?;
         let hashes = turn.calls.iter().map(|call| arguments_hash(&call.arguments)).collect();
-        Ok(StoredTurn { turn, hashes, first: *first, previous: *previous, digest, bytes: answer.len() })
+        let (first, previous, bytes) = (*first, *previous, answer.len());
+        Ok(StoredTurn { turn, hashes, first, previous, digest, bytes, file_bytes: 0 })
     }
 
     fn turns_before(&self, latest: &StoredTurn) -> Result<Conversation, Error> {
@@ -183,32 +201,21 @@ impl<R: Read> Values<'_, R> {
     /// Reads the results of a turn whose calls have ended, and adds it.
     fn append(&self, conversation: &mut Conversation, mut stored: StoredTurn) -> Result<(), Error> {
         let scopes = (stored.first.0..).take(stored.turn.calls.len()).map(ScopeId);
-        stored.turn.results = scopes.map(|scope| self.result(scope)).collect::<Result<_, _>>()?;
-        conversation.bytes +=
-            stored.bytes + stored.turn.results.iter().map(|result| result.text.len()).sum::<usize>();
-        if conversation.bytes > CONVERSATION_BYTES_MAX {
+        for scope in scopes {
+            let (result, file_bytes) = self.result(scope)?;
+            stored.turn.results.push(result);
+            stored.file_bytes += file_bytes;
+            // At once, as a turn may have many calls.
+            if stored.file_bytes > FILES_BYTES_MAX {
+                drop_files(&mut stored.turn);
+            }
+        }
+        conversation.bytes += stored.bytes + stored.turn.results.iter().map(text_len).sum::<usize>();
+        conversation.push(stored);
+        if conversation.bytes + conversation.file_bytes > CONVERSATION_BYTES_MAX {
             return Err(Error::LongConversation);
         }
-        conversation.turns.push(Arc::new(stored));
         Ok(())
-    }
-
-    /// The result of a tool call, as the model sees it.
-    fn result(&self, scope: ScopeId) -> Result<ToolResult, Error> {
-        let failed = self.view.scope(self.session, scope).is_some_and(|row| row.failed.is_some());
-        let mut output: Vec<u8> = Vec::new();
-        let mut sink = |chunk: Vec<u8>| {
-            let room = RESULT_JSON_BYTES_MAX - output.len();
-            output.extend_from_slice(&chunk[..chunk.len().min(room)]);
-            chunk.len() <= room
-        };
-        let mut json = JsonWriter { sink: Some(&mut sink), ..JsonWriter::default() };
-        let is_cut = match self.write(OutputRef::Scope(scope), &mut json).and_then(|()| json.flush()) {
-            Ok(()) => false,
-            Err(Error::SinkClosed) => true,
-            Err(error) => return Err(error),
-        };
-        Ok(ToolResult { text: readable(self.edit_notes(scope)?, &output, is_cut), failed })
     }
 
     /// The arguments of a call in an agent's current turn, as JSON.
@@ -284,13 +291,6 @@ impl<R: Read> Values<'_, R> {
         Ok(None)
     }
 
-    /// The result of a tool call as the model sees it; `None` until the call has ended.
-    #[must_use]
-    pub fn finished_result(&self, scope: ScopeId) -> Option<ToolResult> {
-        self.view.scope(self.session, scope).filter(|row| row.open == 0 || row.failed.is_some())?;
-        self.result(scope).ok()
-    }
-
     /// The name of the tool whose block a call runs.
     #[must_use]
     pub fn tool(&self, agent: StepId, block: u16) -> &str {
@@ -319,23 +319,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_long_text_is_decoded_wherever_it_is_cut() {
-        for (escaped, text) in [(r"\u0001", "\u{1}"), (r"\ud83d\ude00", "😀"), (r"\\", "\\"), ("😀", "😀")]
-        {
-            for padding in (0..ESCAPED_BYTES_MAX).map(|len| "x".repeat(len)) {
-                let json = format!("\"{padding}{}", escaped.repeat(RESULT_JSON_BYTES_MAX / escaped.len()));
-                let seen = readable(String::new(), &json.as_bytes()[..RESULT_JSON_BYTES_MAX], true);
-                let (beginning, note) = seen.rsplit_once('\n').unwrap();
-                assert!(
-                    format!("{padding}{}", text.repeat(RESULT_BYTES_MAX)).starts_with(beginning),
-                    "{escaped}"
-                );
-                assert!(
-                    beginning.len() > RESULT_BYTES_MAX - 4 && note.starts_with("[truncated"),
-                    "{escaped}"
-                );
-            }
-        }
+    fn the_oldest_files_make_room_for_new_ones() {
+        let mut conversation = Conversation::default();
+        let mut push = |mib: usize| {
+            conversation.push(StoredTurn { file_bytes: mib << 20, ..StoredTurn::default() });
+            conversation.turns.iter().map(|turn| turn.file_bytes >> 20).collect::<Vec<_>>()
+        };
+        assert_eq!([push(6), push(5), push(4)][2], [6, 5, 4]);
+        assert_eq!(push(17), [6, 5, 4, 0]);
+        assert_eq!(push(3), [0, 0, 4, 0, 3]);
     }
 
     /// Counts the rows that are read.
@@ -417,11 +409,11 @@ mod tests {
         let cache = conversations();
         let key = |number| (SessionId::new(RegionId(0), ShardId(0), number), Digest::default());
         for number in 0..5_000 {
-            cache.insert(key(number), Conversation { turns: Vec::new(), bytes: 100_000 });
+            cache.insert(key(number), Conversation { bytes: 100_000, ..Conversation::default() });
         }
         assert!((4_500..5_000).all(|number| cache.get(&key(number)).is_some()));
-        let longest = CONVERSATION_BYTES_MAX + usize::from(machine::limits::TURNS_MAX) * 1_024;
-        cache.insert(key(5_000), Conversation { turns: Vec::new(), bytes: longest });
+        let longest = CONVERSATION_BYTES_MAX + usize::from(limits::TURNS_MAX) * 1_024;
+        cache.insert(key(5_000), Conversation { bytes: longest, ..Conversation::default() });
         assert!(cache.get(&key(5_000)).is_some());
     }
 

@@ -80,6 +80,8 @@ pub struct Question {
     pub tools: Vec<UsedTool>,
     /// What a model has to know before it reads the exchange; see [`late_note`].
     pub note: String,
+    /// What of the earlier exchanges its request has lacked, because a vendor refuses that.
+    pub left_out: Value,
 }
 
 impl Question {
