@@ -11,6 +11,8 @@ mod orchestra;
 mod orka;
 pub mod queued;
 mod settings;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeMap;
 

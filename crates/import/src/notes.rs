@@ -78,6 +78,16 @@ impl Notes {
         self.add(Kind::Setup, node, message);
     }
 
+    /// Notes the values that say where a model is, unless there is a model.
+    pub(crate) fn without_model(&mut self, model: &Node, places: [&Node; 2]) {
+        for place in places.into_iter().filter(|_| !model.exists()) {
+            self.setup(
+                place,
+                "no `model` is named, so the agent has the role `default`: give that a model there",
+            );
+        }
+    }
+
     /// Notes those of these fields that a mapping has.
     pub(crate) fn unused(&mut self, mapping: &Node, fields: &[&'static str], message: &str) {
         fields.iter().for_each(|field| self.add(Kind::Unused, mapping.get(field), message));

@@ -143,6 +143,9 @@ pub(crate) fn convert(
             changes["inherits"] = title(parent).into();
         }
         profile.get("name").text();
+        if done.keys().any(|known| title(known) == title(&name)) {
+            notes.lost(profile, "replaces an earlier profile with this name");
+        }
         read(profile.get("settings"), &format!("_{name}"), &mut workflow, &mut options, (notes, settings));
         let variables = profile.get("environment").entries().iter();
         let lines: String =

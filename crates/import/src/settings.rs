@@ -56,7 +56,11 @@ impl Settings {
         value: Option<impl Into<Value>>,
     ) {
         if let Some(value) = value {
-            *key.split('.').fold(&mut self.values, |table, key| &mut table[key]) = value.into();
+            let slot = key.split('.').fold(&mut self.values, |table, key| &mut table[key]);
+            let before = std::mem::replace(slot, value.into());
+            if !before.is_null() && before != *slot {
+                notes.lost(node, &format!("replaces {before}, as the settings have only one `{key}`"));
+            }
             notes.setup(node, &format!("is `{key}` in the settings"));
         }
     }

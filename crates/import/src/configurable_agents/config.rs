@@ -56,8 +56,13 @@ fn tracking(root: &Node, (mlflow, is_read): (&Node, bool), notes: &mut Notes, se
     if prompts.flag() != Some(false) || nodes.any(|node| node.get("log_prompts").flag() == Some(true)) {
         settings.carry(notes, prompts.or(mlflow.get("enabled")), "traces.content", Some(true));
     }
-    if artifacts.flag() == Some(true) && is_read {
-        notes.lost(artifacts, "MLflow gets no files with summaries of costs; each call's span has its cost");
+    if artifacts.flag() == Some(true) {
+        let kind = if is_read { Kind::Lost } else { Kind::Unused };
+        notes.add(
+            kind,
+            artifacts,
+            "MLflow gets no files with summaries of costs; each call's span has its cost",
+        );
     }
 }
 
@@ -105,7 +110,8 @@ impl<'a> Converter<'a, '_> {
         for (test, owner) in self.tests() {
             for variant in test.get("variants").items() {
                 let is_own = variant.get("node_id").text().or(owner).or(first) == Some(id);
-                if let Some(name) = variant.get("name").text().filter(|_| is_own) {
+                let is_usable = is_own && variant.get("prompt").exists();
+                if let Some(name) = variant.get("name").text().filter(|_| is_usable) {
                     let prompt = self.prompt(self.graph.nodes[id], variant.get("prompt"), state);
                     self.profiles[title(name)]["steps"][step] = json!({"agent": {"prompt": prompt}});
                     self.variants.insert(variant);
@@ -121,7 +127,8 @@ impl<'a> Converter<'a, '_> {
             self.notes.unused(test, &fields, "it changes no run; each variant is a profile");
             for variant in test.get("variants").items() {
                 if !self.variants.contains(&std::ptr::from_ref(variant)) {
-                    self.notes.lost(variant, "expected a `name`, and the id of a node with a prompt");
+                    self.notes
+                        .lost(variant, "expected a `name`, a `prompt`, and the id of a node with a prompt");
                 }
             }
         }

@@ -37,6 +37,11 @@ impl<'a> Edges<'a> {
     }
 }
 
+/// Whether a value is absent, or a list of nothing.
+fn is_blank(value: &Node) -> bool {
+    !value.items().iter().any(Node::exists)
+}
+
 pub(super) struct Graph<'a> {
     pub(super) nodes: BTreeMap<&'a str, &'a Node>,
     /// For [`START`] and every node.
@@ -59,7 +64,11 @@ impl<'a> Graph<'a> {
         }
         let mut graph = Self { nodes, edges: order.iter().map(|id| (*id, Edges::default())).collect() };
         for edge in root.get("edges").items() {
-            for from in graph.names(edge.get("from").or(edge.get("from_parallel")), START, notes) {
+            let sources = edge.get("from").or(edge.get("from_parallel"));
+            if is_blank(sources) {
+                notes.lost(edge, "expected `from`");
+            }
+            for from in graph.names(sources, START, notes) {
                 graph.add(from, edge, notes);
             }
         }
@@ -105,6 +114,12 @@ impl<'a> Graph<'a> {
             let (exit, to) = (repeat.get("exit_to"), self.names(edge.get("to"), END, notes));
             let is_back = |to: &&str| exit.exists() || self.reach([*to], &|_| true).contains(from);
             let back = to.first().copied().filter(is_back);
+            if back.is_some() && to.len() > 1 {
+                notes.lost(edge.get("to"), "a round begins at one node, and only the first of these counts");
+            }
+            if is_blank(exit) && is_blank(edge.get("to")) {
+                notes.lost(edge, "expected `exit_to`; the workflow ends after this loop");
+            }
             targets = if back.is_some() || to.is_empty() { self.names(exit, END, notes) } else { to };
             let condition = until.exists().then_some(until);
             routes.push((When { condition, is_negated: true, rounds }, back.unwrap_or(from)));
@@ -119,8 +134,14 @@ impl<'a> Graph<'a> {
                 let condition = logic.text().filter(|text| text.trim() != "default").map(|_| logic);
                 let when = When { condition, is_negated: false, rounds: route.get("max_iterations").whole() };
                 let to = route.get("to").or(route.get("to_parallel"));
-                let to = self.names(if std::ptr::eq(route, edge) { to.or(fan) } else { to }, END, notes);
+                let is_edge = std::ptr::eq(route, edge);
+                let named = if is_edge { to.or(fan) } else { to };
+                let lacks_target = is_blank(named) && (!is_edge || is_blank(edge.get("routes")));
+                let to = self.names(named, END, notes);
                 match (&to[..], condition.is_some() || when.rounds.is_some()) {
+                    (_, false) if lacks_target => {
+                        notes.lost(route.or(edge), "expected `to`: a node, or END; the workflow ends here");
+                    }
                     (_, false) => targets.extend(to),
                     ([target], true) => routes.push((when, *target)),
                     (_, true) => notes.lost(route, "expected one target for a condition"),
@@ -138,6 +159,9 @@ impl<'a> Graph<'a> {
         targets.retain(|target| !edges.targets.contains(target));
         edges.targets.extend(targets);
         edges.each = edges.each.or_else(|| parallel.is_mapping().then_some(parallel));
+        if edges.each.is_some() && (edges.targets.len() > 1 || !edges.routes.is_empty()) {
+            notes.lost(edge, &format!("`parallel` over a list must be the only way on from `{from}`"));
+        }
     }
 
     /// The nodes to which paths from these lead, themselves included. Paths go on only through `open` nodes.

@@ -210,7 +210,10 @@ impl<'a> Converter<'a, '_> {
                 let may_be_null = arm.1.get(name).is_none_or(|field| field.may_be_null);
                 state.set(name, format!("steps.{step}.output.{branch}.{}", identifier(name)), may_be_null);
             }
-            branches.insert(branch, self.closed(arm, &changed));
+            if branches.insert(branch, self.closed(arm, &changed)).is_some() {
+                let message = format!("`{target}` replaces a parallel node with a similar id; rename one");
+                self.notes.lost(self.root.get("edges"), &message);
+            }
         }
         let mut steps = vec![json!({"id": step, "fork": branches})];
         if let Some(next) = meeting {

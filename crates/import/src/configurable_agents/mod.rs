@@ -177,7 +177,12 @@ impl Converter<'_, '_> {
                 _ => (kind, default),
             };
             let declaration = json!({"type": kind, "default": default, "description": schema["description"]});
-            self.inputs.insert(input.clone(), compact(declaration));
+            if self.inputs.insert(input.clone(), compact(declaration)).is_some() {
+                self.notes.lost(field, &format!("an earlier field is the input `{input}` too; rename one"));
+            }
+            if field.is_mapping() && schema.get("enum").is_some() {
+                self.notes.lost(field.get("enum"), "an input is checked only for its type");
+            }
             let code = if may_be_null {
                 format!("steps.{OPTIONAL}.output.{input}")
             } else {

@@ -62,10 +62,17 @@ impl<'a> Converter<'a, '_> {
         let (mut schema, output) = (types::schema(node.get("output_schema")), format!("steps.{step}.output"));
         if let Some(code) = node.get("code").text() {
             let steps = self.code((&step, code), node, state);
+            if outputs.len() > 1 {
+                self.notes.lost(node.get("outputs"), "only the first of these gets the result of the code");
+            }
             state.set(outputs[0], output, false);
             return steps;
         }
         self.notes.unused(node, &["memory", "sandbox"], "only the `code` of a node uses it");
+        if !node.get("prompt").exists() {
+            self.notes
+                .lost(node.get("id").or(node.get("name")), "expected a `prompt` or `code` in this node");
+        }
         let prompt = self.prompt(node, node.get("prompt"), state);
         self.variants(id, &step, state);
         let is_text = schema.get("type").is_none_or(|kind| kind == "string") && schema.get("enum").is_none();
@@ -84,10 +91,13 @@ impl<'a> Converter<'a, '_> {
         }
         let setting = |name| {
             let [own, shared] = [node, self.root.get("config")].map(|of| of.get("llm").get(name));
-            shared.skip();
+            if own.exists() {
+                shared.skip();
+            }
             own.or(shared)
         };
         let (provider, model) = (setting("provider").text().unwrap_or("google"), setting("model"));
+        self.notes.without_model(model, [setting("provider"), setting("api_base")]);
         let (cache, tools) = (node.get("cache"), node.get("tools").items());
         let (is_cached, ttl) = (cache.get("enabled").flag(), cache.get("ttl").number().map(duration));
         let wanted = schema["description"].as_str().filter(|_| is_text);
@@ -205,13 +215,16 @@ impl<'a> Converter<'a, '_> {
     pub(super) fn map(&mut self, each: &Node, target: &'a str, state: &mut State) -> Value {
         let (step, mut inner) = (self.ids.fresh(&format!("each_{}", identifier(target))), state.clone());
         let items = each.get("items_field");
-        let items = self.path(items, items.text().unwrap_or("items"), state);
+        let items = self.path(items.or(each), items.text().unwrap_or("items"), state);
         for (name, code) in [("_parallel_item", "item"), ("_parallel_index", "index")] {
             inner.set(name, code.to_owned(), false);
         }
         let mut steps = self.node(target, &mut inner);
-        let first =
-            self.graph.nodes.get(target).and_then(|node| node.get("outputs").texts().first().copied());
+        let outputs = self.graph.nodes.get(target).map(|node| node.get("outputs"));
+        if let Some(outputs) = outputs.filter(|outputs| outputs.items().len() > 1) {
+            self.notes.lost(outputs, "only the first of these is collected for each item");
+        }
+        let first = outputs.and_then(|outputs| outputs.texts().first().copied());
         steps.push(json!({"id": self.ids.fresh("collected"), "value": inner.code(first.unwrap_or(target))}));
         if let Some(field) = each.get("collect_field").text() {
             state.set(field, format!("steps.{step}.output"), false);

@@ -72,10 +72,9 @@ impl<'a> Converter<'a, '_> {
             "anthropic" => Some("anthropic"),
             _ => Some("openai"),
         };
-        let at = (
-            param(agent, "provider").text().or(vendor),
-            param(agent, "model_url").or(param(agent, "url")).text(),
-        );
+        let url = param(agent, "model_url").or(param(agent, "url"));
+        self.notes.without_model(param(agent, "model"), [param(agent, "provider"), url]);
+        let at = (param(agent, "provider").text().or(vendor), url.text());
         let fields = compact(json!({
             "role": self.settings.role_of(self.notes, param(agent, "model"), at),
             "temperature": param(agent, "temperature").number().unwrap_or(0.7),

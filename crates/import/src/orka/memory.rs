@@ -108,9 +108,12 @@ impl Converter<'_, '_> {
         let flag = |name| decay(name).map(Node::flag).into_iter().flatten().next();
         let number = |name| decay(name).map(Node::number).into_iter().flatten().next();
         let hours = |names: [&'static str; 2]| names.map(number).into_iter().flatten().next();
-        let preset = agent.get("memory_preset").or(orchestrator.get("memory_preset"));
-        let preset =
-            preset.scalar("the name of a preset", |name| PRESETS.iter().find(|(known, ..)| *known == name));
+        let named = agent.get("memory_preset").or(orchestrator.get("memory_preset"));
+        let preset = PRESETS.iter().find(|(known, ..)| Some(*known) == named.text());
+        if preset.is_none() {
+            self.notes
+                .lost(named, &format!("expected a preset: {}", PRESETS.map(|(name, ..)| name).join(", ")));
+        }
         let (_, short, long) = preset.unwrap_or(&("", 1.0, 24.0));
         let short = hours(["short_term_hours", "default_short_term_hours"]).unwrap_or(*short);
         let long = hours(["long_term_hours", "default_long_term_hours"]).unwrap_or(*long);

@@ -289,10 +289,14 @@ impl<'a> Converter<'a, '_> {
     fn router(&mut self, id: &str, agent: &'a Node, list: &mut List<'a>) -> Result<(), String> {
         let params = agent.get("params");
         let (key, routes) = (params.get("decision_key"), params.get("routing_map").entries());
-        let Some(decider) = key.text() else {
+        let Some(decider) = key.text().filter(|_| !routes.is_empty()) else {
             self.notes.lost(agent, "a router requires `params.decision_key` and `params.routing_map`");
             return Ok(());
         };
+        for (route, _) in routes.iter().filter(|(_, targets)| !targets.exists()) {
+            self.notes
+                .lost(key, &format!("the route `{route}` names no agent; write `[]` if none is to run"));
+        }
         let routes: Vec<(String, &Node)> =
             routes.iter().map(|(route, targets)| (route_name(route), targets)).collect();
         let source = format!("{{{{ safe_get_response({}, 'none') }}}}", quoted(decider));
@@ -329,6 +333,9 @@ impl<'a> Converter<'a, '_> {
         let is_parallel = agent.get("mode").text() == Some("parallel");
         self.notes.unused(agent, &["group"], IGNORED);
         let (branches, start, known) = (agent.get("targets").items(), list.ends(), list.outputs.len());
+        if branches.is_empty() {
+            self.notes.lost(agent.get("type"), "a fork requires `targets`");
+        }
         let (mut outputs, mut ends, outer) = (Vec::new(), Vec::new(), list.beside.len());
         list.beside.extend(branches.iter().flat_map(Node::texts));
         // Unless told otherwise, OrKa runs the last branch first, and each one sees what those before it have given.

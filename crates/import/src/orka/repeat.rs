@@ -74,6 +74,9 @@ impl<'a> Converter<'a, '_> {
             inner.push(&past, json!({"value": format!("last != null ? last.past_loops : {first}")}));
         }
         self.list(agent.get("internal_workflow"), &mut inner)?;
+        if inner.outputs.is_empty() {
+            self.notes.lost(agent.get("type"), "a loop requires `internal_workflow` with an agent that runs");
+        }
         let (answers, outputs) = self.answers(id, &mut inner);
         let score = self.score(id, agent, &answers, &mut inner);
         let is_met = format!("double({score}) >= {threshold:?}");
@@ -173,8 +176,9 @@ impl<'a> Converter<'a, '_> {
                 _ => self.notes.lost(strategy, "expected the type `pattern` or `agent_key`"),
             }
         }
+        let source = config.or(agent.get("score_extraction_pattern"));
         let patterns =
-            self.patterns(config, if patterns.is_empty() { PATTERNS.to_vec() } else { patterns }, "");
+            self.patterns(source, if patterns.is_empty() { PATTERNS.to_vec() } else { patterns }, "");
         let first =
             first.iter().filter_map(|name| inner.outputs.iter().rfind(|output| output.agent == *name));
         let texts = first.map(|output| inner.text(output)).chain([inner.texts()]);
