@@ -302,10 +302,24 @@ fn count(objective: &Objective, window: &str) -> String {
     }
 }
 
+/// Selects the bucket with this bound. Prometheus 2 stores a bound as nodes spell it, and Prometheus 3 as Go does,
+/// which differs below 0.1 ms and from 11.6 days on.
+fn bucket(bound: f64) -> String {
+    let scientific = format!("{bound:e}");
+    let parts =
+        scientific.split_once('e').and_then(|(digits, power)| Some((digits, power.parse::<i32>().ok()?)));
+    match parts {
+        Some((digits, power)) if !(-4..6).contains(&power) => {
+            format!("le=~\"{bound:?}|{digits}e{power:+03}\"").replace('+', "[+]")
+        }
+        _ => format!("le=\"{bound:?}\""),
+    }
+}
+
 /// The share that missed the target in a window.
 fn missed(objective: &Objective, window: &str) -> String {
     #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "positive, and a duration")]
-    let le = format!("le=\"{:?}\"", seconds(objective.target as u64));
+    let le = bucket(seconds(objective.target as u64));
     match (objective.statistic, Kind::from(objective.indicator)) {
         _ if objective.indicator == Indicator::Uptime => {
             format!("avg(avg_over_time({DOWNTIME}{}[{window}]))", selector(objective, ""))
@@ -329,5 +343,17 @@ fn missed(objective: &Objective, window: &str) -> String {
             aggregated(objective, "_seconds_bucket", &le, window, "rate"),
             aggregated(objective, "_seconds_count", "", window, "rate")
         ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_bucket_is_selected_in_the_spellings_of_both_releases_of_prometheus() {
+        assert_eq!([0.0001, 60.0].map(bucket), [r#"le="0.0001""#, r#"le="60.0""#]);
+        assert_eq!(bucket(0.000_05), r#"le=~"5e-5|5e-05""#);
+        assert_eq!(bucket(1_209_600.0), r#"le=~"1209600.0|1.2096e[+]06""#);
     }
 }

@@ -254,7 +254,7 @@ impl Metrics {
 
 /// Converts to Prometheus' text format, version 0.0.4, for clients that do not ask for `OpenMetrics`
 /// (<https://prometheus.io/docs/instrumenting/exposition_formats/>). There, a counter's family has the name of its
-/// samples, and there are no units, exemplars or end marker.
+/// samples, and there are no units or end marker. Nodes write no exemplars.
 pub fn to_text_format(open_metrics: &str) -> String {
     let (mut text, mut help) = (String::with_capacity(open_metrics.len()), None);
     let mut push = |line: &str| {
@@ -278,7 +278,7 @@ pub fn to_text_format(open_metrics: &str) -> String {
             }
             push(&format!("# TYPE {family}{suffix} {kind}"));
         } else if !line.starts_with('#') {
-            push(line.split(" # {").next().unwrap_or(line));
+            push(line);
         }
     }
     text
@@ -291,8 +291,8 @@ mod tests {
     #[test]
     fn text_format_names_families_after_their_samples() {
         let open = "# HELP a_seconds Time.\n# TYPE a_seconds counter\n# UNIT a_seconds seconds\n\
-                    a_seconds_total{x=\"1\"} 2 # {trace=\"t\"} 1\n# TYPE b unknown\nb 1\n# EOF\n";
-        let text = "# HELP a_seconds_total Time.\n# TYPE a_seconds_total counter\na_seconds_total{x=\"1\"} 2\n\
+                    a_seconds_total{x=\"a # {\"} 2\n# TYPE b unknown\nb 1\n# EOF\n";
+        let text = "# HELP a_seconds_total Time.\n# TYPE a_seconds_total counter\na_seconds_total{x=\"a # {\"} 2\n\
                     # TYPE b untyped\nb 1\n";
         assert_eq!(to_text_format(open), text);
     }

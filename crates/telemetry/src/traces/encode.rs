@@ -8,15 +8,15 @@ use std::io::Write as _;
 
 use bytes::BufMut as _;
 use opentelemetry::InstrumentationScope;
-use opentelemetry_proto::tonic::trace::v1::{SpanFlags, status::StatusCode};
+use opentelemetry_proto::tonic::trace::v1::status::StatusCode;
 use opentelemetry_sdk::Resource;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, int32, int64};
 
 use super::Span;
 use crate::attribute::{Attribute, Value};
 
-/// Sampled, with a parent that may be in another process.
-const FLAGS: u32 = 1 | SpanFlags::ContextHasIsRemoteMask as u32 | SpanFlags::ContextIsRemoteMask as u32;
+/// Sampled. Whether the parent is remote stays unknown, or receivers would take every span for the entry to a service.
+const FLAGS: u32 = 1;
 /// Size of the fields that have the same size in every span.
 const FIXED_BYTES: usize = 54;
 
@@ -233,7 +233,10 @@ mod tests {
         for span in &mut ours.resource_spans[0].scope_spans[0].spans {
             span.status.get_or_insert_default();
         }
-        prop_assert_eq!(ours.resource_spans, group_spans_by_resource_and_scope(spans, &(&resource).into()));
+        let mut theirs = group_spans_by_resource_and_scope(spans, &(&resource).into());
+        // The SDK always knows whether a parent is remote, and says so above the flags of the trace.
+        theirs[0].scope_spans[0].spans.iter_mut().for_each(|span| span.flags &= 0xff);
+        prop_assert_eq!(ours.resource_spans, theirs);
     }
     }
 }
