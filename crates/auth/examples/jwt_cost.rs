@@ -34,6 +34,7 @@ fn accepting(algorithm: &str, keys: KeySource) -> anyhow::Result<Tokens> {
         rules: ClaimRules {
             audience: "orchestra".to_owned(),
             other_audiences: Vec::new(),
+            clients: Vec::new(),
             leeway: Duration::from_secs(30),
             lifetime_max: Duration::from_secs(3_600),
             tenancy: Tenancy::Fixed("shop".to_owned()),

@@ -44,6 +44,7 @@ pub(crate) fn issuer(url: &str, keys: KeySource, algorithm: &str) -> IssuerOptio
         rules: ClaimRules {
             audience: "orchestra".to_owned(),
             other_audiences: vec!["account".to_owned()],
+            clients: vec!["dashboard".to_owned()],
             leeway: Duration::from_secs(30),
             lifetime_max: Duration::from_secs(3_600),
             tenancy: Tenancy::Claimed { claim: "tenant".to_owned(), allowed: Vec::new() },

@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use ids::Timestamp;
 use serde_json::Value;
 
+use super::audience;
 use crate::{
     Directory, LEGACY,
     failure::{Failure, Reason},
@@ -39,6 +40,8 @@ pub struct ClaimRules {
     pub audience: String,
     /// What else `aud` may contain.
     pub other_audiences: Vec<String>,
+    /// The clients whose tokens need no audience, besides one that is named like `audience`.
+    pub clients: Vec<String>,
     /// By how much the clocks of the issuer and this node may differ.
     pub leeway: Duration,
     /// The longest time for which a token may be issued.
@@ -69,27 +72,10 @@ impl ClaimRules {
         now: Timestamp,
         directory: &Directory,
     ) -> Result<Accepted, Failure> {
-        self.check_audience(&claims["aud"])?;
+        audience::check(claims, &self.audience, &self.other_audiences, &self.clients)?;
         let expires = self.check_times(claims, now)?;
         let subject = text(claims, &self.subject_claim, SUBJECT_BYTES_MAX)?.to_owned();
         Ok(Accepted { tenant: self.tenant(claims)?, subject, roles: self.roles(claims, directory)?, expires })
-    }
-
-    /// Any other service that a token is meant for could present it here, so each one has to be known.
-    fn check_audience(&self, found: &Value) -> Result<(), Failure> {
-        let audiences = match found {
-            Value::Array(several) => several.as_slice(),
-            one => std::slice::from_ref(one),
-        };
-        let is_own = |audience: &Value| audience.as_str() == Some(self.audience.as_str());
-        let is_other = |audience: &Value| {
-            self.other_audiences.iter().any(|other| audience.as_str() == Some(other.as_str()))
-        };
-        if audiences.iter().any(is_own) && audiences.iter().all(|one| is_own(one) || is_other(one)) {
-            return Ok(());
-        }
-        let detail = format!("expected {:?}, and besides only other_audiences; found {found}", self.audience);
-        Err(Reason::Audience.because(detail))
     }
 
     /// Returns the first moment at which the token is refused.
@@ -130,6 +116,12 @@ impl ClaimRules {
     fn roles(&self, claims: &Value, directory: &Directory) -> Result<Vec<String>, Failure> {
         let invalid = || Reason::Claims.because(format!("{}: expected texts", self.roles_claim));
         let values: Vec<&str> = match lookup(claims, &self.roles_claim) {
+            Value::Null if is_left_out(claims, &self.roles_claim) => {
+                let remedy = "have it list only the groups of this application, or use application roles";
+                let detail =
+                    format!("{}: the issuer has left out too many values; {remedy}", self.roles_claim);
+                return Err(Reason::Claims.because(detail));
+            }
             Value::Null => Vec::new(),
             Value::String(words) if SCOPE_CLAIMS.contains(&self.roles_claim.as_str()) => {
                 words.split(' ').filter(|word| !word.is_empty()).collect()
@@ -154,9 +146,22 @@ impl ClaimRules {
     }
 }
 
-/// A claim by its name, which may be a URL, or else by a path such as `realm_access.roles`.
+/// A claim by its name, which may be a URL, or else by a path such as `realm_access.roles`. The names on that path may
+/// have dots too, as the ids of Keycloak's clients do.
 fn lookup<'a>(claims: &'a Value, name: &str) -> &'a Value {
-    claims.get(name).unwrap_or_else(|| name.split('.').fold(claims, |value, key| &value[key]))
+    let nested = || {
+        let mut found = name
+            .match_indices('.')
+            .filter_map(|(at, _)| Some(lookup(claims.get(&name[..at])?, &name[at + 1..])));
+        found.find(|value| !value.is_null())
+    };
+    claims.get(name).or_else(nested).unwrap_or(&Value::Null)
+}
+
+/// Whether a token only says where a claim is (OpenID Connect Core, 5.6.2), as those of Entra do beyond 200 groups.
+/// Reading it would take a credential for the issuer's directory.
+fn is_left_out(claims: &Value, name: &str) -> bool {
+    claims["_claim_names"].get(name).is_some() || (name == "groups" && claims.get("hasgroups").is_some())
 }
 
 fn text<'a>(claims: &'a Value, name: &str, bytes_max: usize) -> Result<&'a str, Failure> {

@@ -3,6 +3,7 @@
 //! - **Invariant:** keys and algorithms come from the configuration. Of a token's header, only `alg` and `kid` count,
 //!   and only to choose among those.
 
+mod audience;
 mod claims;
 mod holder;
 mod keys;
@@ -29,7 +30,8 @@ use crate::{
     short_digest,
 };
 
-const TOKEN_BYTES_MAX: usize = 8 << 10;
+/// Room for the 200 groups that Microsoft Entra ID lists, even by their names.
+const TOKEN_BYTES_MAX: usize = 32 << 10;
 /// Number of verified tokens that are remembered. One that is forgotten costs another check of its signature.
 const VERIFIED_MAX: usize = 16_384;
 

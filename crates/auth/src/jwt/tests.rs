@@ -108,6 +108,46 @@ async fn claims_are_checked_at_their_limits() {
 }
 
 #[tokio::test]
+async fn a_client_stands_for_the_audience_only_in_access_tokens_that_name_no_api() {
+    let tokens = with_secret(|issuer| issuer.rules.other_audiences.clear());
+    for (changes, expected) in [
+        (json!({"token_use": "access", "client_id": "orchestra", "aud": null}), "accepted"),
+        (json!({"token_use": "access", "client_id": "dashboard", "aud": null}), "accepted"),
+        (json!({"token_use": "access", "client_id": "billing", "aud": null}), "audience"),
+        (json!({"token_use": "access", "client_id": "orchestra", "aud": "billing"}), "audience"),
+        (json!({"token_use": "access", "client_id": "orchestra", "aud": "account"}), "audience"),
+        (json!({"token_use": "id"}), "claims"),
+        (json!({"client_id": "orchestra", "azp": "orchestra", "aud": null}), "audience"),
+        (json!({"typ": "Bearer", "azp": "orchestra", "aud": "account"}), "accepted"),
+        (json!({"typ": "Bearer", "azp": "dashboard", "aud": null}), "accepted"),
+        (json!({"typ": "Bearer", "azp": "billing", "aud": ["orchestra", "account"]}), "accepted"),
+        (json!({"typ": "Bearer", "azp": "billing", "aud": "account"}), "audience"),
+        (json!({"typ": "Bearer", "azp": "orchestra", "aud": ["billing", "account"]}), "audience"),
+        (json!({"typ": "Bearer", "aud": "account"}), "audience"),
+        (json!({"typ": "ID", "azp": "orchestra"}), "claims"),
+        (json!({"typ": "Logout"}), "claims"),
+        (json!({"aud": ["orchestra", "account"]}), "audience"),
+    ] {
+        assert_eq!(verdict(&tokens, &token(&changes)).await, expected, "{changes}");
+    }
+}
+
+#[tokio::test]
+async fn roles_are_found_below_names_with_dots_and_missed_where_they_are_left_out() {
+    let tokens =
+        with_secret(|issuer| issuer.rules.roles_claim = "resource_access.api.example.roles".to_owned());
+    let clients = json!({"api": {"roles": ["operator"]}, "api.example": {"roles": ["viewer"]}});
+    let holder = bearer(&tokens, &token(&json!({"resource_access": clients}))).await.unwrap();
+    assert_eq!(holder.principal.roles.join(" "), "viewer");
+
+    let by_groups = with_secret(|issuer| issuer.rules.roles_claim = "groups".to_owned());
+    for overage in [json!({"_claim_names": {"groups": "src1"}}), json!({"hasgroups": true})] {
+        assert_eq!(verdict(&by_groups, &token(&overage)).await, "claims");
+        assert_eq!(verdict(&tokens, &token(&overage)).await, "accepted");
+    }
+}
+
+#[tokio::test]
 async fn a_known_token_expires() {
     let (tokens, token) = (with_secret(|_| ()), token(&json!({})));
     let stream = bearer(&tokens, &token).await.unwrap();

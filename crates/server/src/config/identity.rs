@@ -59,11 +59,14 @@ pub struct CertificateHolder {
 pub struct Issuer {
     /// The claim `iss` of its tokens, to the letter.
     pub issuer: String,
-    /// What the claim `aud` has to contain.
+    /// What the claim `aud` has to contain. For an access token of Cognito or Keycloak that names no API, its client.
     pub audience: String,
     /// What else `aud` may contain. Each of these services could use the tokens that it gets here too.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub other_audiences: Vec<String>,
+    /// Further clients at Cognito or Keycloak, such as the dashboard, whose access tokens need not name an API.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub clients: Vec<String>,
     /// URL of its key set: `https://`, or `http://` on loopback.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub jwks: Option<String>,
@@ -82,7 +85,7 @@ pub struct Issuer {
     /// By how many seconds its clock may differ, at most 300. Default: 30.
     #[serde(default = "default_leeway")]
     pub leeway_seconds: u64,
-    /// Tokens that are valid for longer are refused; at most 31,536,000. Default: 3,600.
+    /// Tokens that are valid for longer are refused; at most 31,536,000. Default: 90,000.
     #[serde(default = "default_lifetime")]
     pub lifetime_max_seconds: u64,
     /// The tenant of all its tokens, whatever they claim.
@@ -123,8 +126,10 @@ fn default_leeway() -> u64 {
     30
 }
 
+/// Azure's managed identities get tokens for a day, which Entra dates back by some minutes. A day is also the most that
+/// Cognito and Okta allow.
 fn default_lifetime() -> u64 {
-    3_600
+    90_000
 }
 
 impl Auth {
@@ -244,6 +249,7 @@ impl Issuer {
             rules: ClaimRules {
                 audience: self.audience.clone(),
                 other_audiences: self.other_audiences.clone(),
+                clients: self.clients.clone(),
                 leeway: Duration::from_secs(self.leeway_seconds),
                 lifetime_max: Duration::from_secs(self.lifetime_max_seconds),
                 tenancy,
