@@ -85,8 +85,15 @@ fn aws(text: &str) -> Option<Stored> {
 fn gcp(text: &str) -> Option<Stored> {
     let (version, field) = split_field(text)?;
     let segments: Vec<&str> = version.split('/').collect();
-    let is_version = matches!(segments[..], ["projects", _, "secrets", _, "versions", _]) && is_path(version);
-    is_version.then(|| Stored::Gcp { version: version.to_owned(), field })
+    let is_version = match segments[..] {
+        ["projects", _, "secrets", _, "versions", _] => true,
+        // It becomes part of a host name.
+        ["projects", _, "locations", location, "secrets", _, "versions", _] => {
+            location.chars().all(|char| char.is_ascii_alphanumeric() || char == '-')
+        }
+        _ => false,
+    };
+    (is_version && is_path(version)).then(|| Stored::Gcp { version: version.to_owned(), field })
 }
 
 /// Separates the field, if there is one. `None` if it is empty.
@@ -140,6 +147,7 @@ mod tests {
             "secret://aws/prod/key",
             "secret://aws/arn:aws:secretsmanager:eu-west-1:123456789012:secret:a-Ab1#key",
             "secret://gcp/projects/p/secrets/s/versions/latest",
+            "secret://gcp/projects/p/locations/europe-west3/secrets/s/versions/2",
         ] {
             let Ok(Reference::Stored(stored)) = Reference::parse(text) else { panic!("{text}") };
             assert_eq!(stored.to_string(), text);
@@ -159,6 +167,7 @@ mod tests {
             ("aws/a#", "aws/NAME"),
             ("aws/a b", "aws/NAME"),
             ("gcp/projects/p/secrets/s", "versions/V"),
+            ("gcp/projects/p/locations/a.example?/secrets/s/versions/1", "versions/V"),
         ] {
             let error = check_reference(&format!("secret://{text}")).unwrap_err();
             assert!(error.contains(expected), "{error}");

@@ -1,19 +1,16 @@
 //! AWS Secrets Manager and KMS. Credentials are found, and requests signed, as for backups in S3.
 
-use std::collections::HashMap;
-
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use object_store::{
     aws::{AmazonS3Builder, AmazonS3ConfigKey, AwsAuthorizer, AwsCredentialProvider},
     client::HttpRequestBody,
 };
-use parking_lot::Mutex;
 use reqwest::Method;
 use serde_json::{Value, json};
 
 use super::{
     Context, Direction,
-    endpoint::{Endpoint, Response, bytes_at, send, sensitive, text_at},
+    endpoint::{Endpoint, Endpoints, Response, bytes_at, send, sensitive, text_at},
     few_retries,
 };
 use crate::Error;
@@ -31,8 +28,7 @@ struct Service<'a> {
 
 pub(super) struct Aws {
     credentials: AwsCredentialProvider,
-    /// By URL, because each service has another one in each region.
-    endpoints: Mutex<HashMap<String, Endpoint>>,
+    endpoints: Endpoints,
 }
 
 impl Aws {
@@ -49,7 +45,7 @@ impl Aws {
         }
         let bucket = builder.with_bucket_name("unused").build();
         let bucket = bucket.map_err(|error| Error::missing(format!("credentials for AWS: {error}")))?;
-        Ok(Self { credentials: bucket.credentials().clone(), endpoints: Mutex::default() })
+        Ok(Self { credentials: bucket.credentials().clone(), endpoints: Endpoints::default() })
     }
 
     /// The text of the current version of a secret.
@@ -132,16 +128,26 @@ impl Aws {
     fn endpoint(&self, context: &Context, service: &Service<'_>, region: &str) -> Result<Endpoint, Error> {
         // Not `AWS_ENDPOINT_URL`, which names the store for backups if that is not of AWS.
         let url = service.configured_url.or_else(|| context.variable(service.variable));
-        let domain = if region.starts_with("cn-") { "amazonaws.com.cn" } else { "amazonaws.com" };
-        let url = url.map_or_else(|| format!("https://{}.{region}.{domain}", service.name), str::to_owned);
-        let mut endpoints = self.endpoints.lock();
-        if let Some(endpoint) = endpoints.get(&url) {
-            return Ok(endpoint.clone());
-        }
-        let endpoint = Endpoint::new("AWS", &url, None)?;
-        endpoints.insert(url, endpoint.clone());
-        Ok(endpoint)
+        let url = url
+            .map_or_else(|| format!("https://{}.{region}.{}", service.name, domain(region)), str::to_owned);
+        self.endpoints.get("AWS", url)
     }
+}
+
+/// The domain of the partition of AWS that a region belongs to.
+pub(super) fn domain(region: &str) -> &'static str {
+    let partitions = [
+        ("cn-", "amazonaws.com.cn"),
+        ("eusc-", "amazonaws.eu"),
+        ("us-iso-", "c2s.ic.gov"),
+        ("us-isob-", "sc2s.sgov.gov"),
+        ("us-isof-", "csp.hci.ic.gov"),
+        ("eu-isoe-", "cloud.adc-e.uk"),
+    ];
+    partitions
+        .into_iter()
+        .find(|(prefix, _)| region.starts_with(prefix))
+        .map_or("amazonaws.com", |(_, domain)| domain)
 }
 
 /// The region in an ARN, or else that of the process.

@@ -1,8 +1,9 @@
 //! The HTTP client of a store.
 
-use std::{net::IpAddr, path::Path, time::Duration};
+use std::{collections::HashMap, net::IpAddr, path::Path, time::Duration};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
+use parking_lot::Mutex;
 use reqwest::{Certificate, Client, Method, RequestBuilder, StatusCode, Url, header::HeaderValue, redirect};
 use serde_json::Value;
 
@@ -43,6 +44,22 @@ fn is_loopback(url: &Url) -> bool {
 pub(super) struct Endpoint {
     pub(super) url: Url,
     client: Client,
+}
+
+/// The endpoints of a cloud by URL, because each service has another one in each region.
+#[derive(Default)]
+pub(super) struct Endpoints(Mutex<HashMap<String, Endpoint>>);
+
+impl Endpoints {
+    pub(super) fn get(&self, store: &str, url: String) -> Result<Endpoint, Error> {
+        let mut endpoints = self.0.lock();
+        if let Some(endpoint) = endpoints.get(&url) {
+            return Ok(endpoint.clone());
+        }
+        let endpoint = Endpoint::new(store, &url, None)?;
+        endpoints.insert(url, endpoint.clone());
+        Ok(endpoint)
+    }
 }
 
 /// It has no `Debug`, because it holds a secret.
@@ -107,14 +124,18 @@ impl Response {
         if self.status.is_success() {
             return Ok(self.body);
         }
+        Err(Error { message: self.reason(), is_unavailable: !is_missing })
+    }
+
+    /// What a response says that is no success.
+    pub(super) fn reason(&self) -> String {
         // Where Vault, AWS and Google give their reasons.
         let texts = ["/errors/0", "/__type", "/message", "/Message", "/error/message"];
         let texts = texts.into_iter().filter_map(|pointer| self.body.pointer(pointer)?.as_str());
         let words: Vec<&str> = texts.flat_map(str::split_whitespace).collect();
         let reason: String = words.join(" ").chars().take(REASON_CHARS_MAX).collect();
         let separator = if reason.is_empty() { "" } else { ": " };
-        let message = format!("the store returned {}{separator}{reason}", self.status);
-        Err(Error { message, is_unavailable: !is_missing })
+        format!("the store returned {}{separator}{reason}", self.status)
     }
 }
 
@@ -140,7 +161,7 @@ pub(super) fn sensitive(value: &str) -> Result<HeaderValue, Error> {
 }
 
 /// An error with its causes, which the HTTP client leaves out of its own text.
-fn describe(error: &reqwest::Error) -> String {
-    let chain = std::iter::successors(Some(error as &dyn std::error::Error), |error| (*error).source());
+pub(super) fn describe(error: &(dyn std::error::Error + 'static)) -> String {
+    let chain = std::iter::successors(Some(error), |error| (*error).source());
     chain.map(ToString::to_string).collect::<Vec<_>>().join(": ")
 }

@@ -6,6 +6,7 @@ mod endpoint;
 mod gcp;
 mod options;
 mod refresh;
+mod refusal;
 #[cfg(test)]
 mod tests;
 mod vault;
@@ -67,7 +68,7 @@ pub(crate) struct Stores {
 impl Stores {
     fn new(options: Options, variables: BTreeMap<String, String>, redactor: Redactor) -> Self {
         let context = Context { options, variables, redactor };
-        let clients = Clients { context, vault: OnceCell::new(), aws: OnceCell::new(), gcp: OnceCell::new() };
+        let clients = Clients { context, vault: OnceCell::new(), aws: OnceCell::new(), gcp: Gcp::default() };
         Self { clients: Arc::new(clients), entries: Mutex::default(), runtime: OnceLock::new() }
     }
 
@@ -142,12 +143,12 @@ impl Context {
     }
 }
 
-/// Each client is created when its store is first named, so that no credentials are sought for the others.
+/// No credentials are sought for a store before it is first named.
 struct Clients {
     context: Context,
     vault: OnceCell<Arc<Vault>>,
     aws: OnceCell<Aws>,
-    gcp: OnceCell<Gcp>,
+    gcp: Gcp,
 }
 
 impl Clients {
@@ -157,7 +158,7 @@ impl Clients {
                 return field_of(&self.vault().await?.read(mount, path).await?, field);
             }
             Stored::Aws { id, field } => (self.aws().await?.read(&self.context, id).await?, field),
-            Stored::Gcp { version, field } => (self.gcp().await?.read(version).await?, field),
+            Stored::Gcp { version, field } => (self.gcp.read(&self.context, version).await?, field),
         };
         match field {
             // The parser's error could quote the text.
@@ -182,10 +183,6 @@ impl Clients {
     async fn aws(&self) -> Result<&Aws, Error> {
         self.aws.get_or_try_init(|| async { Aws::new(&self.context) }).await
     }
-
-    async fn gcp(&self) -> Result<&Gcp, Error> {
-        self.gcp.get_or_try_init(|| async { Gcp::new(&self.context) }).await
-    }
 }
 
 fn field_of(object: &Value, field: &str) -> Result<String, Error> {
@@ -202,7 +199,7 @@ async fn in_time<T>(request: impl Future<Output = Result<T, Error>>) -> Result<T
     tokio::time::timeout(TIMEOUT, request).await.unwrap_or_else(late)
 }
 
-/// For credentials of the clouds. The refresh repeats what fails, with pauses of its own.
+/// For credentials of AWS. The refresh repeats what fails, with pauses of its own.
 fn few_retries() -> object_store::RetryConfig {
     object_store::RetryConfig { max_retries: 1, ..object_store::RetryConfig::default() }
 }

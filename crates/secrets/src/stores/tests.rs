@@ -6,6 +6,7 @@ use base64::{
     Engine as _,
     engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD},
 };
+use google_cloud_auth::credentials::service_account::{self, AccessSpecifier};
 use serde_json::json;
 
 use super::*;
@@ -176,6 +177,69 @@ fn a_pod_logs_in_renews_its_token_and_replaces_one_that_is_refused() {
     assert_eq!(logins, vec![json!({"role": "node", "jwt": "dummy-jwt"}); 2]);
 }
 
+fn approle(secret_id: &str) -> Options {
+    let login =
+        Login::AppRole { mount: "approle".into(), role_id: "node".into(), secret_id: secret_id.into() };
+    Options { vault: VaultOptions { login: Some(login), ..VaultOptions::default() }, ..Options::default() }
+}
+
+const LOGIN_PATH: &str = "/v1/auth/approle/login";
+
+#[test]
+fn a_refused_secret_id_is_sent_once_for_all_secrets_but_again_after_an_outage() {
+    let outages = Mutex::new(vec![503, 429, 500]);
+    let vault = Imitation::start(move |request| {
+        if request.path != LOGIN_PATH {
+            return kv("canary-1");
+        }
+        let outage = outages.lock().pop();
+        match outage {
+            Some(status) => (status, json!({"errors": ["not now"]})),
+            None if request.body["secret_id"] == "right-id" => {
+                (200, json!({"auth": {"client_token": "token-1"}}))
+            }
+            None => (400, json!({"errors": ["invalid role or secret ID"]})),
+        }
+    });
+    let directory = tempfile::tempdir().unwrap();
+    let (file, next) = (directory.path().join("id"), directory.path().join("next"));
+    std::fs::write(&file, "wrong-id").unwrap();
+    std::fs::write(&next, "right-id").unwrap();
+    let stores = vault.stores(approle("ID"), &[("ID_FILE", file.to_str().unwrap())]);
+    let secrets: Vec<String> = (0..6).map(|number| format!("secret://vault/kv/app{number}#key")).collect();
+    let rests =
+        |secret: &String| read(&stores, secret).is_err_and(|error| error.message.contains("replace it"));
+    vault.until("the refusal", || secrets.iter().all(rests));
+    assert_eq!(vault.requests(LOGIN_PATH).len(), 4);
+    std::fs::rename(&next, &file).unwrap();
+    vault.until("all secrets", || secrets.iter().all(|secret| read(&stores, secret).is_ok()));
+    assert_eq!(vault.requests(LOGIN_PATH).len(), 5);
+}
+
+#[test]
+fn a_path_that_the_policy_denies_does_not_use_up_the_secret_id() {
+    let vault = Imitation::start(|request| match request.path.as_str() {
+        KEY_PATH => (403, json!({"errors": ["permission denied"]})),
+        _ => (200, json!({"auth": {"client_token": "token-1"}})),
+    });
+    let stores = vault.stores(approle("ID"), &[("ID", "right-id")]);
+    assert!(read(&stores, KEY).unwrap_err().message.contains("permission denied"));
+    vault.until("further requests", || vault.requests(KEY_PATH).len() > 3);
+    assert_eq!(vault.requests(LOGIN_PATH).len(), 1);
+}
+
+#[test]
+fn regions_have_their_own_hosts() {
+    let domains = ["eu-west-1", "us-gov-west-1", "cn-north-1", "eusc-de-east-1"].map(aws::domain);
+    assert_eq!(domains, ["amazonaws.com", "amazonaws.com", "amazonaws.com.cn", "amazonaws.eu"]);
+    let regional = gcp::url_of("projects/p/locations/europe-west3/secrets/s/versions/1");
+    assert_eq!(regional, "https://secretmanager.europe-west3.rep.googleapis.com");
+    assert_eq!(
+        gcp::url_of("projects/p/secrets/locations/versions/1"),
+        "https://secretmanager.googleapis.com"
+    );
+}
+
 #[test]
 fn mistakes_are_named_without_a_value() {
     let (vault, _) = changing_vault();
@@ -238,10 +302,11 @@ fn a_service_account_reads_a_secret_of_gcp() {
     // A service account signs its own tokens, so it asks nobody for one.
     let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_RSA_SHA256).unwrap().serialize_pem();
     let account = json!({"type": "service_account", "private_key": key, "private_key_id": "1", "client_email": "a@b.example"});
-    let file = tempfile::NamedTempFile::new().unwrap();
-    std::fs::write(&file, account.to_string()).unwrap();
-    let stores =
-        gcp.stores(Options::default(), &[("GOOGLE_APPLICATION_CREDENTIALS", file.path().to_str().unwrap())]);
+    let account = service_account::Builder::new(account)
+        .with_access_specifier(AccessSpecifier::from_scopes([gcp::SCOPE]));
+    let stores = gcp.stores(Options::default(), &[]);
+    // The default credentials would come from the environment of the process.
+    *stores.clients.gcp.credentials.lock() = Some(gcp.runtime.block_on(async { account.build().unwrap() }));
 
     let version = "secret://gcp/projects/p/secrets/s/versions";
     assert_eq!(read(&stores, &format!("{version}/latest")).unwrap(), "canary-1");

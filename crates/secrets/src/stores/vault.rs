@@ -10,11 +10,14 @@ use tokio::{sync::Mutex, time::Instant};
 use super::{
     Context, Direction, Login,
     endpoint::{Endpoint, Response, bytes_at, send, sensitive, text_at},
+    refusal::Refusal,
 };
 use crate::{Error, Redactor, Secret};
 
 /// How often it is checked whether the token is due for renewal, and a failed renewal repeated.
 const RENEWAL_INTERVAL: Duration = Duration::from_millis(500);
+/// The age from which a valid token that is denied a path is replaced. A new one may have further policies.
+const DENIED_AGE_MIN: Duration = Duration::from_mins(5);
 
 pub(super) struct Vault {
     endpoint: Endpoint,
@@ -23,13 +26,20 @@ pub(super) struct Vault {
     /// The token, or what it is given for. It is read for each use, so that it can be replaced.
     credential: Secret,
     /// Locked during a login, so that many requests cause only one.
-    lease: Mutex<Option<Lease>>,
+    state: Mutex<State>,
     redactor: Redactor,
+}
+
+#[derive(Default)]
+struct State {
+    lease: Option<Lease>,
+    refusal: Option<Refusal>,
 }
 
 #[derive(Clone)]
 struct Lease {
     token: String,
+    since: Instant,
     /// `None` if it cannot be renewed.
     renew_at: Option<Instant>,
 }
@@ -58,7 +68,7 @@ impl Vault {
             namespace: namespace.map(str::to_owned),
             login,
             credential,
-            lease: Mutex::new(None),
+            state: Mutex::default(),
             redactor: context.redactor.clone(),
         });
         tokio::spawn(keep_renewing(Arc::clone(&vault)));
@@ -97,11 +107,24 @@ impl Vault {
     async fn call(&self, path: &str, body: Option<&Value>) -> Result<Response, Error> {
         let token = self.token(None).await?;
         let response = self.exchange(path, Some(&token), body).await?;
-        if response.status != StatusCode::FORBIDDEN {
+        if response.status != StatusCode::FORBIDDEN || self.is_worth_keeping(&token).await {
             return Ok(response);
         }
         let next = self.token(Some(&token)).await?;
         if next == token { Ok(response) } else { self.exchange(path, Some(&next), body).await }
+    }
+
+    /// Whether a token that was denied a path is new and valid, so that its policy is to blame. A login would then only
+    /// use up the secret id, which may have a limited number of uses.
+    async fn is_worth_keeping(&self, token: &str) -> bool {
+        let lease = self.state.lock().await.lease.clone();
+        let is_new =
+            lease.is_some_and(|lease| lease.token == token && lease.since.elapsed() < DENIED_AGE_MIN);
+        if !is_new || matches!(self.login, Login::Token { .. }) {
+            return false;
+        }
+        let lookup = self.exchange("auth/token/lookup-self", Some(token), None).await;
+        lookup.is_ok_and(|response| response.status.is_success())
     }
 
     async fn exchange(
@@ -128,32 +151,41 @@ impl Vault {
 
     /// The current token. Logs in if there is none, or only the one that was `refused`.
     async fn token(&self, refused: Option<&str>) -> Result<String, Error> {
-        let mut lease = self.lease.lock().await;
+        let mut state = self.state.lock().await;
+        let State { lease, refusal } = &mut *state;
         let usable =
             lease.as_ref().map(|lease| lease.token.clone()).filter(|token| Some(token.as_str()) != refused);
-        let (mount, body) = match (&self.login, usable) {
+        let (mount, mut body, field) = match (&self.login, usable) {
             (Login::Token { .. }, _) => {
                 let token = self.read_credential()?;
                 if lease.as_ref().is_none_or(|lease| lease.token != token) {
                     // The first renewal tells how long it lasts.
-                    *lease = Some(Lease { token: token.clone(), renew_at: Some(Instant::now()) });
+                    let now = Instant::now();
+                    *lease = Some(Lease { token: token.clone(), since: now, renew_at: Some(now) });
                 }
                 return Ok(token);
             }
             (_, Some(token)) => return Ok(token),
             (Login::AppRole { mount, role_id, .. }, None) => {
-                (mount, json!({"role_id": role_id, "secret_id": self.read_credential()?}))
+                (mount, json!({"role_id": role_id}), "secret_id")
             }
-            (Login::Kubernetes { mount, role, .. }, None) => {
-                (mount, json!({"role": role, "jwt": self.read_credential()?}))
-            }
+            (Login::Kubernetes { mount, role, .. }, None) => (mount, json!({"role": role}), "jwt"),
         };
+        let credential = self.read_credential()?;
+        refusal.as_ref().map_or(Ok(()), |refusal| refusal.check(&credential))?;
+        body[field] = credential.as_str().into();
         let response = self.exchange(&format!("auth/{mount}/login"), None, Some(&body)).await?;
-        let body =
-            response.into_body(false).map_err(|error| Error::unavailable(format!("login: {error}")))?;
-        let token = text_at(&body, "/auth/client_token")?.to_owned();
+        if !response.status.is_success() {
+            return Err(Refusal::record(refusal, &self.login, &credential, &response));
+        }
+        let token = text_at(&response.body, "/auth/client_token")?.to_owned();
         self.redactor.learn(&token);
-        *lease = Some(Lease { token: token.clone(), renew_at: renewal_time(&body) });
+        *lease = Some(Lease {
+            token: token.clone(),
+            since: Instant::now(),
+            renew_at: renewal_time(&response.body),
+        });
+        *refusal = None;
         Ok(token)
     }
 
@@ -165,8 +197,8 @@ impl Vault {
     }
 
     async fn renew_if_due(&self) {
-        let lease = self.lease.lock().await.clone();
-        let Some(Lease { token, renew_at: Some(at) }) = lease else { return };
+        let lease = self.state.lock().await.lease.clone();
+        let Some(Lease { token, renew_at: Some(at), .. }) = lease else { return };
         if at > Instant::now() {
             return;
         }
@@ -179,8 +211,8 @@ impl Vault {
             // The reads of secrets report that Vault is away.
             _ => Some(at),
         };
-        let mut lease = self.lease.lock().await;
-        if let Some(lease) = lease.as_mut().filter(|lease| lease.token == token) {
+        let mut state = self.state.lock().await;
+        if let Some(lease) = state.lease.as_mut().filter(|lease| lease.token == token) {
             lease.renew_at = renew_at;
         }
     }
