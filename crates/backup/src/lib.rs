@@ -16,6 +16,7 @@
 //! - **Not here:** how files are read from a node ([`Source`]), Raft.
 
 pub mod archive;
+mod bucket;
 mod choice;
 mod keys;
 mod layout;
@@ -27,6 +28,7 @@ mod s3;
 mod signature;
 mod store;
 mod upload;
+mod verified;
 
 use std::collections::BTreeSet;
 
@@ -238,12 +240,10 @@ async fn write(
                 file.sha256.clone_from(sha256);
                 continue;
             }
-            let failed = |reason: String| Error::Source { name: file.name.clone(), reason };
-            let bytes = source.open(&file.name).await.map_err(failed)?;
-            let (length, sha256) =
-                store.write(&file.path, bytes.map(|part| part.map_err(failed)), pace).await?;
+            let (length, sha256) = copy(store, source, file, pace).await?;
             if length != file.bytes {
-                return Err(failed(format!("received {length} bytes, expected {}", file.bytes)));
+                let reason = format!("received {length} bytes, expected {}", file.bytes);
+                return Err(Error::Source { name: file.name.clone(), reason });
             }
             file.sha256 = sha256;
             written.new_files += 1;
@@ -270,11 +270,36 @@ async fn write(
     Err(Error::Damaged { path, reason: "another process deletes it repeatedly".into() })
 }
 
+/// Puts a file into the store, and returns its length and checksum.
+async fn copy(
+    store: &Store,
+    source: &impl Source,
+    file: &File,
+    pace: &Throttle,
+) -> Result<(u64, String), Error> {
+    let failed = |reason: String| Error::Source { name: file.name.clone(), reason };
+    let bytes = source.open(&file.name).await.map_err(failed)?;
+    let error = match store.write(&file.path, bytes.map(|part| part.map_err(failed)), pace).await {
+        Err(Error::Store(error)) => error,
+        result => return result,
+    };
+    let needs_checksums = store.bucket.learn(&error);
+    if !needs_checksums && !bucket::is_protected(&error) {
+        return Err(Error::Store(error));
+    }
+    let bytes = source.open(&file.name).await.map_err(failed)?.map(|part| part.map_err(failed));
+    if needs_checksums {
+        return store.write(&file.path, bytes, pace).await;
+    }
+    // A backup that has failed may have left the file, which a lock then keeps from being replaced.
+    store.find(&file.path, bytes).await?.ok_or(Error::Store(error))
+}
+
 /// Deletes all but the newest `keep` backups of a [series](Manifest::series), at least one, and returns their ids.
 /// Other backups stay: regions may share a store, and a restored cluster inherits that of its original.
 ///
 /// Files that no backup needs any more are deleted as well. While a backup is being written they are left for the
-/// next call, because it may rely on them.
+/// next call, because it may rely on them. So is whatever the store keeps under a lock.
 ///
 /// # Errors
 ///
@@ -288,14 +313,19 @@ pub async fn keep_newest(store: &Store, series: &str, keep: usize) -> Result<Vec
     }
     // Manifests first: a half-deleted backup must not count as one, and backups started from now on must not rely
     // on its files.
-    for manifest in old {
-        store.delete_manifest(&manifest.id).await?;
+    let mut deleted = Vec::new();
+    for Manifest { id, .. } in old {
+        if store.delete_manifest(id).await? {
+            // A lock may have kept its marker.
+            store.end(id).await?;
+            deleted.push(id.clone());
+        }
     }
-    let deleted = old.iter().map(|manifest| manifest.id.clone()).collect();
-    let now = store.now().await?;
-    if store.has_unfinished_backup(now).await? {
-        return Ok(deleted);
+    if deleted.len() < old.len() {
+        let count = old.len() - deleted.len();
+        tracing::warn!(count, "the store refuses to delete old backups; trying again after the next one");
     }
+    let Some(now) = store.time_if_idle().await? else { return Ok(deleted) };
     store.remove_staged(now).await?;
     let kept = store.manifests().await?;
     let needed: BTreeSet<&str> =

@@ -13,15 +13,18 @@ use bytes::Bytes;
 use consensus::Throttle;
 use futures_util::{Stream, TryStreamExt as _};
 use object_store::{
-    ObjectStore, ObjectStoreExt as _, WriteMultipart, aws::AmazonS3Builder, local::LocalFileSystem,
-    path::Path as Key, prefix::PrefixStore,
+    ObjectStore, ObjectStoreExt as _, WriteMultipart,
+    aws::{AmazonS3Builder, Checksum},
+    local::LocalFileSystem,
+    path::Path as Key,
+    prefix::PrefixStore,
 };
-use serde::{Serialize, de::DeserializeOwned};
 use sha2::{Digest as _, Sha256};
 use tokio::io::AsyncWriteExt as _;
 
 use crate::{
     Error, Signature, SigningKey,
+    bucket::{Bucket, is_locked, is_protected},
     layout::{self, BEGUN, MANIFEST},
     manifest::{FORMAT, File, Manifest},
     s3,
@@ -34,7 +37,7 @@ const ABANDONED_AFTER_SECONDS: i64 = 24 * 60 * 60;
 /// A store of backups.
 #[derive(Debug, Clone)]
 pub struct Store {
-    inner: Arc<dyn ObjectStore>,
+    pub(crate) bucket: Arc<Bucket>,
     /// The directory, if the store is one on this machine.
     directory: Option<PathBuf>,
     transferred: Arc<AtomicU64>,
@@ -60,14 +63,7 @@ impl Store {
             if bucket.is_empty() {
                 return Err(invalid("the bucket has no name".into()));
             }
-            let s3 = s3::open(AmazonS3Builder::from_env(), bucket).map_err(Error::Settings)?;
-            return Ok(Self {
-                inner: Arc::new(PrefixStore::new(s3, prefix)),
-                directory: None,
-                transferred: Arc::default(),
-                pace: None,
-                signing_key: None,
-            });
+            return Self::in_bucket(AmazonS3Builder::from_env(), bucket, prefix);
         }
         if place.contains("://") && !place.starts_with("file://") {
             return Err(invalid("unsupported URL scheme".into()));
@@ -75,13 +71,25 @@ impl Store {
         let path = Path::new(place.strip_prefix("file://").unwrap_or(place));
         std::fs::create_dir_all(path).map_err(|error| invalid(error.to_string()))?;
         let local = LocalFileSystem::new_with_prefix(path).map_err(|error| invalid(error.to_string()))?;
-        Ok(Self {
-            inner: Arc::new(local.with_fsync(true)),
-            directory: Some(path.to_owned()),
+        Ok(Self::new(Bucket::new(Arc::new(local.with_fsync(true)), None), Some(path.to_owned())))
+    }
+
+    pub(crate) fn in_bucket(settings: AmazonS3Builder, bucket: &str, prefix: &str) -> Result<Self, Error> {
+        let open = |settings| -> Result<Arc<dyn ObjectStore>, Error> {
+            Ok(Arc::new(PrefixStore::new(s3::open(settings, bucket).map_err(Error::Settings)?, prefix)))
+        };
+        let checked = open(settings.clone().with_checksum_algorithm(Checksum::SHA256))?;
+        Ok(Self::new(Bucket::new(open(settings)?, Some(checked)), None))
+    }
+
+    fn new(bucket: Bucket, directory: Option<PathBuf>) -> Self {
+        Self {
+            bucket: Arc::new(bucket),
+            directory,
             transferred: Arc::default(),
             pace: None,
             signing_key: None,
-        })
+        }
     }
 
     /// Limits the rate at which files are downloaded.
@@ -96,38 +104,7 @@ impl Store {
         Self { signing_key, ..self }
     }
 
-    pub(crate) fn objects(&self) -> Arc<dyn ObjectStore> {
-        Arc::clone(&self.inner)
-    }
-
-    /// The result of the last scheduled verification of a series. One that cannot be parsed counts as none, so that
-    /// the next verification replaces it.
-    ///
-    /// # Errors
-    ///
-    /// A store operation fails.
-    pub async fn verification<T: DeserializeOwned>(&self, series: &str) -> Result<Option<T>, Error> {
-        match self.inner.get(&Key::from(verification_path(series))).await {
-            Ok(read) => Ok(serde_json::from_slice(&read.bytes().await?).ok()),
-            Err(object_store::Error::NotFound { .. }) => Ok(None),
-            Err(error) => Err(error.into()),
-        }
-    }
-
-    /// Records the result of the scheduled verification of a series.
-    ///
-    /// # Errors
-    ///
-    /// A store operation fails.
-    pub async fn set_verification(&self, series: &str, result: &impl Serialize) -> Result<(), Error> {
-        let path = verification_path(series);
-        let bytes = serde_json::to_vec_pretty(result)
-            .map_err(|error| Error::Damaged { path: path.clone(), reason: error.to_string() })?;
-        self.inner.put(&Key::from(path), bytes.into()).await?;
-        Ok(())
-    }
-
-    /// Writes an object and deletes it again, as making and pruning backups does.
+    /// Writes an object and deletes it again, as making and pruning backups does, unless a lock keeps it.
     ///
     /// # Errors
     ///
@@ -135,8 +112,11 @@ impl Store {
     pub async fn check_writable(&self) -> Result<(), Error> {
         // All nodes check at the same time.
         let path = format!("doctor-{:016x}", rand::random::<u64>());
-        self.inner.put(&Key::from(path.as_str()), vec![0_u8].into()).await?;
-        self.delete(&path).await
+        self.bucket.put(&Key::from(path.as_str()), vec![0_u8].into()).await?;
+        match self.bucket.objects().delete(&Key::from(path)).await {
+            Err(error) if !is_locked(&error) => Err(error.into()),
+            _ => Ok(()),
+        }
     }
 
     /// Number of bytes uploaded and downloaded so far.
@@ -147,7 +127,7 @@ impl Store {
 
     /// Ids of all backups, complete or not, oldest first.
     pub(crate) async fn ids(&self) -> Result<Vec<String>, Error> {
-        let listed = self.inner.list_with_delimiter(Some(&Key::from("backups"))).await?;
+        let listed = self.bucket.objects().list_with_delimiter(Some(&Key::from("backups"))).await?;
         let names = listed.common_prefixes.iter().filter_map(Key::filename);
         let mut ids: Vec<String> =
             names.filter(|name| layout::is_backup_id(name)).map(str::to_owned).collect();
@@ -181,7 +161,7 @@ impl Store {
     /// No backup has this id, it was written by a newer version, or its manifest cannot be read.
     pub async fn manifest(&self, id: &str) -> Result<Manifest, Error> {
         let path = manifest_path(id);
-        let read = match self.inner.get(&Key::from(path.as_str())).await {
+        let read = match self.bucket.objects().get(&Key::from(path.as_str())).await {
             Ok(read) => read.bytes().await?,
             Err(object_store::Error::NotFound { .. }) => return Err(Error::NoBackup(id.to_owned())),
             Err(error) => return Err(error.into()),
@@ -239,7 +219,7 @@ impl Store {
     pub(crate) async fn files(&self) -> Result<HashSet<(String, u64)>, Error> {
         let mut files = HashSet::new();
         for below in ["files", "backups"] {
-            let mut listed = self.inner.list(Some(&Key::from(below)));
+            let mut listed = self.bucket.objects().list(Some(&Key::from(below)));
             while let Some(of) = listed.try_next().await? {
                 if ![MANIFEST, BEGUN].contains(&of.location.filename().unwrap_or_default()) {
                     files.insert((of.location.to_string(), of.size));
@@ -251,36 +231,38 @@ impl Store {
 
     /// Marks a backup as being written: until [`Store::end`], no files are deleted.
     pub(crate) async fn begin(&self, id: &str) -> Result<(), Error> {
-        self.inner.put(&Key::from(begun_path(id)), Vec::new().into()).await?;
+        self.bucket.put(&Key::from(begun_path(id)), Vec::new().into()).await?;
         Ok(())
     }
 
     pub(crate) async fn end(&self, id: &str) -> Result<(), Error> {
-        self.delete(&begun_path(id)).await
+        self.delete(&begun_path(id)).await.map(drop)
     }
 
-    /// Current time of the store, which also dates its objects, in seconds since 1970.
-    pub(crate) async fn now(&self) -> Result<i64, Error> {
-        let now = Key::from(format!("now-{:016x}", rand::random::<u64>()));
-        self.inner.put(&now, Vec::new().into()).await?;
-        let at = self.inner.head(&now).await?.last_modified;
-        self.delete(now.as_ref()).await?;
-        Ok(at.timestamp())
-    }
-
-    /// Whether a backup is being written. Removes the markers of abandoned backups.
-    pub(crate) async fn has_unfinished_backup(&self, now: i64) -> Result<bool, Error> {
-        let mut listed = self.inner.list(Some(&Key::from("backups")));
+    /// The time of the store's newest manifest or marker by its own clock, in seconds since 1970; `None` while a backup
+    /// is being written. Removes the markers of abandoned backups.
+    pub(crate) async fn time_if_idle(&self) -> Result<Option<i64>, Error> {
+        let (mut now, mut begun, mut finished) = (0, Vec::new(), HashSet::new());
+        let mut listed = self.bucket.objects().list(Some(&Key::from("backups")));
         while let Some(of) = listed.try_next().await? {
-            if !layout::is_in_backup(of.location.as_ref(), BEGUN) {
+            let (path, at) = (of.location.to_string(), of.last_modified.timestamp());
+            if layout::is_in_backup(&path, BEGUN) {
+                begun.push((path, at));
+            } else if layout::is_in_backup(&path, MANIFEST) {
+                finished.insert(path.replace(MANIFEST, BEGUN));
+            } else {
                 continue;
             }
-            if now - of.last_modified.timestamp() < ABANDONED_AFTER_SECONDS {
-                return Ok(true);
-            }
-            self.delete(of.location.as_ref()).await?;
+            now = now.max(at);
         }
-        Ok(false)
+        // A lock may keep the marker of a backup that has its manifest, and the manifest protects the files.
+        for (path, at) in begun.into_iter().filter(|(path, _)| !finished.contains(path)) {
+            if now - at < ABANDONED_AFTER_SECONDS {
+                return Ok(None);
+            }
+            self.delete(&path).await?;
+        }
+        Ok(Some(now))
     }
 
     /// Removes the temporary files of abandoned uploads to a directory, which no listing shows.
@@ -301,7 +283,7 @@ impl Store {
         if let Some(key) = &self.signing_key {
             text = key.sign(&text);
         }
-        self.inner.put(&Key::from(path), text.into_bytes().into()).await?;
+        self.bucket.put(&Key::from(path), text.into_bytes().into()).await?;
         Ok(())
     }
 
@@ -315,7 +297,7 @@ impl Store {
         let mut upload = match &self.directory {
             Some(directory) => Upload::File(Staged::create(directory, path).await?),
             None => {
-                let upload = self.inner.put_multipart(&Key::from(path)).await?;
+                let upload = self.bucket.objects().put_multipart(&Key::from(path)).await?;
                 Upload::Object(WriteMultipart::new(upload))
             }
         };
@@ -327,6 +309,17 @@ impl Store {
                 Err(error)
             }
         }
+    }
+
+    /// The length and the checksum of a file, if the store has it with exactly these bytes.
+    pub(crate) async fn find(
+        &self,
+        path: &str,
+        bytes: impl Stream<Item = Result<Bytes, Error>> + Unpin,
+    ) -> Result<Option<(u64, String)>, Error> {
+        let Ok(stored) = self.bucket.objects().get(&Key::from(path)).await else { return Ok(None) };
+        let stored = measure(stored.into_stream().map_err(Error::Store)).await?;
+        Ok((stored == measure(bytes).await?).then_some(stored))
     }
 
     /// Copies a stream into an upload, and returns its length and checksum.
@@ -350,7 +343,7 @@ impl Store {
 
     /// Downloads a file into a new local one, and verifies its checksum.
     pub(crate) async fn fetch(&self, file: &File, to: &Path) -> Result<(), Error> {
-        let mut parts = self.inner.get(&Key::from(file.path.as_str())).await?.into_stream();
+        let mut parts = self.bucket.objects().get(&Key::from(file.path.as_str())).await?.into_stream();
         let mut target = tokio::fs::File::create_new(to).await.map_err(Error::io(to.display()))?;
         let mut sha256 = Sha256::new();
         while let Some(part) = parts.try_next().await? {
@@ -369,7 +362,7 @@ impl Store {
 
     /// Downloads a small file into memory, and verifies its checksum.
     pub(crate) async fn read(&self, file: &File, bytes_max: u64) -> Result<Bytes, Error> {
-        let found = self.inner.get(&Key::from(file.path.as_str())).await?;
+        let found = self.bucket.objects().get(&Key::from(file.path.as_str())).await?;
         if found.meta.size > bytes_max {
             let reason = format!("it has {} bytes, expected {}", found.meta.size, file.bytes);
             return Err(Error::Damaged { path: file.path.clone(), reason });
@@ -379,16 +372,30 @@ impl Store {
         Ok(bytes)
     }
 
-    pub(crate) async fn delete_manifest(&self, id: &str) -> Result<(), Error> {
+    pub(crate) async fn delete_manifest(&self, id: &str) -> Result<bool, Error> {
         self.delete(&manifest_path(id)).await
     }
 
-    pub(crate) async fn delete(&self, path: &str) -> Result<(), Error> {
-        match self.inner.delete(&Key::from(path)).await {
-            Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
+    /// Returns whether the object is gone. The store may keep it until a retention has passed.
+    pub(crate) async fn delete(&self, path: &str) -> Result<bool, Error> {
+        match self.bucket.objects().delete(&Key::from(path)).await {
+            Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(true),
+            Err(error) if is_protected(&error) => Ok(false),
             Err(error) => Err(error.into()),
         }
     }
+}
+
+/// The length and the checksum of a stream.
+async fn measure(
+    mut bytes: impl Stream<Item = Result<Bytes, Error>> + Unpin,
+) -> Result<(u64, String), Error> {
+    let (mut length, mut sha256) = (0, Sha256::new());
+    while let Some(part) = bytes.try_next().await? {
+        length += part.len() as u64;
+        sha256.update(&part);
+    }
+    Ok((length, hex::encode(sha256.finalize())))
 }
 
 fn check_sum(file: &File, sha256: &[u8]) -> Result<(), Error> {
@@ -402,10 +409,6 @@ fn check_sum(file: &File, sha256: &[u8]) -> Result<(), Error> {
 
 fn manifest_path(id: &str) -> String {
     format!("backups/{id}/{MANIFEST}")
-}
-
-fn verification_path(series: &str) -> String {
-    format!("verified/{series}.json")
 }
 
 fn begun_path(id: &str) -> String {

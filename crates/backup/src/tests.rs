@@ -2,6 +2,8 @@
 
 #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
+mod locks;
+
 use std::{fs::File, time::Duration};
 
 use futures_util::stream;

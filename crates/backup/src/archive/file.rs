@@ -22,6 +22,7 @@ use super::{
     Error,
     encryption::{self, Keys},
 };
+use crate::bucket::{Bucket, is_protected};
 
 /// How long the store may take for one operation.
 const STORE_TIMEOUT: Duration = Duration::from_secs(120);
@@ -34,7 +35,8 @@ type Pieces = BoxStream<'static, object_store::Result<Bytes>>;
 
 /// A file that is being written. Nobody sees it before [`Writer::finish`].
 pub struct Writer {
-    objects: Arc<dyn ObjectStore>,
+    bucket: Arc<Bucket>,
+    keys: Arc<Keys>,
     key: Key,
     encoder: GzEncoder<Vec<u8>>,
     /// Set if the file is encrypted.
@@ -44,20 +46,32 @@ pub struct Writer {
     /// Set once the file has outgrown one request.
     upload: Option<WriteMultipart>,
     sha256: Sha256,
+    /// Set once it turns out that the store has the same history already, and does not let it be replaced.
+    is_kept: bool,
 }
 
 impl Writer {
     pub(super) async fn new(
-        objects: Arc<dyn ObjectStore>,
+        bucket: Arc<Bucket>,
         key: Key,
         head: &str,
-        keys: &Keys,
+        keys: Arc<Keys>,
     ) -> Result<Self, Error> {
         let (header, frames) = keys.begin(&key, head).await?.unzip();
         let part = header.unwrap_or_default().into_bytes();
         // The fastest level, because a node compresses on the threads that answer its clients.
         let encoder = GzBuilder::new().comment(head.as_bytes()).write(Vec::new(), Compression::fast());
-        Ok(Self { objects, key, encoder, frames, part, upload: None, sha256: Sha256::new() })
+        Ok(Self {
+            bucket,
+            keys,
+            key,
+            encoder,
+            frames,
+            part,
+            upload: None,
+            sha256: Sha256::new(),
+            is_kept: false,
+        })
     }
 
     /// Appends text.
@@ -66,6 +80,9 @@ impl Writer {
     ///
     /// A store operation fails.
     pub async fn write(&mut self, text: &[u8]) -> Result<(), Error> {
+        if self.is_kept {
+            return Ok(());
+        }
         self.encoder.write_all(text).map_err(|error| damaged(&self.key, &error))?;
         let compressed = std::mem::take(self.encoder.get_mut());
         self.part.extend(match &mut self.frames {
@@ -75,11 +92,19 @@ impl Writer {
         if self.part.len() < PART_BYTES {
             return Ok(());
         }
+        if let Err(error) = self.upload_part().await {
+            recover(&self.bucket, &self.key, &self.keys, error).await?;
+            self.is_kept = true;
+        }
+        Ok(())
+    }
+
+    async fn upload_part(&mut self) -> Result<(), Error> {
         let part = std::mem::take(&mut self.part);
         self.sha256.update(&part);
         let upload = match self.upload.take() {
             Some(upload) => upload,
-            None => WriteMultipart::new(in_time(self.objects.put_multipart(&self.key)).await?),
+            None => WriteMultipart::new(in_time(self.bucket.objects().put_multipart(&self.key)).await?),
         };
         let upload = self.upload.insert(upload);
         in_time(upload.wait_for_capacity(1)).await?;
@@ -93,7 +118,11 @@ impl Writer {
     ///
     /// A store operation fails, or the file reads back differently.
     pub async fn finish(self) -> Result<(), Error> {
-        let Self { objects, key, encoder, frames, mut part, upload, mut sha256 } = self;
+        if self.is_kept {
+            self.abort().await;
+            return Ok(());
+        }
+        let Self { bucket, keys, key, encoder, frames, mut part, upload, mut sha256, .. } = self;
         let compressed = encoder.finish().map_err(|error| damaged(&key, &error))?;
         part.extend(match frames {
             Some(mut frames) => [frames.push(&compressed), frames.finish()].concat(),
@@ -101,15 +130,18 @@ impl Writer {
         });
         let rest = Bytes::from(part);
         sha256.update(&rest);
-        match upload {
+        let written = match upload {
             Some(mut upload) => {
                 upload.put(rest);
-                in_time(upload.finish()).await?
+                in_time(upload.finish()).await.map(drop)
             }
-            None => in_time(objects.put(&key, rest.into())).await?,
+            None => in_time(bucket.put(&key, rest.into())).await,
         };
+        if let Err(error) = written {
+            return recover(&bucket, &key, &keys, error).await;
+        }
         let mut stored = Sha256::new();
-        if let Some(mut pieces) = open(&*objects, &key).await? {
+        if let Some(mut pieces) = open(bucket.objects(), &key).await? {
             while let Some(piece) = in_time(pieces.try_next()).await? {
                 stored.update(&piece);
             }
@@ -127,6 +159,19 @@ impl Writer {
             let _ = in_time(upload.abort()).await;
         }
     }
+}
+
+/// Succeeds if an upload has failed because a lock keeps an earlier file, and that can be read to its end. It has the
+/// same history, or its name would not have been chosen.
+async fn recover(bucket: &Bucket, key: &Key, keys: &Keys, error: Error) -> Result<(), Error> {
+    // If the store has asked for checksums, the next attempt has them.
+    if !matches!(&error, Error::Store(cause) if !bucket.learn(cause) && is_protected(cause)) {
+        return Err(error);
+    }
+    let Ok(Some(mut file)) = Reader::open(bucket.objects(), key.clone()).await else { return Err(error) };
+    file.unlock(keys).await?;
+    while file.next_piece().await?.is_some() {}
+    Ok(())
 }
 
 impl fmt::Debug for Writer {

@@ -15,12 +15,12 @@ use std::{sync::Arc, time::Duration};
 use futures_util::TryStreamExt as _;
 use ids::{Digest, SessionId, Timestamp};
 use keyring::Masters;
-use object_store::{ObjectMeta, ObjectStore, path::Path as Key};
+use object_store::{ObjectMeta, path::Path as Key};
 use percent_encoding::percent_decode_str;
 
 pub use self::file::{Reader, Writer};
 use self::{encryption::Keys, file::read_head};
-use crate::{Store, with_root_cause};
+use crate::{Store, bucket::Bucket, with_root_cause};
 
 const ROOT: &str = "sessions";
 const TENANT: &str = "tenant=";
@@ -74,7 +74,7 @@ pub struct Entry {
 /// An archive of sessions.
 #[derive(Debug, Clone)]
 pub struct Archive {
-    objects: Arc<dyn ObjectStore>,
+    bucket: Arc<Bucket>,
     location: String,
     keys: Arc<Keys>,
 }
@@ -97,7 +97,11 @@ impl Archive {
             };
             Error::Open { location: location.to_owned(), reason }
         })?;
-        Ok(Self { objects: store.objects(), location: location.to_owned(), keys: Arc::default() })
+        Ok(Self::in_store(&store, location))
+    }
+
+    pub(crate) fn in_store(store: &Store, location: &str) -> Self {
+        Self { bucket: Arc::clone(&store.bucket), location: location.to_owned(), keys: Arc::default() }
     }
 
     /// Reads encrypted files with these master keys. If there are any, new files are encrypted under a new key, which
@@ -125,13 +129,13 @@ impl Archive {
         let (head, mut version) = (head.to_string(), 1);
         let key = loop {
             let key = key(tenant, id, version);
-            if read_head(&*self.objects, &key).await?.is_none_or(|found| found == head.as_bytes()) {
+            if read_head(self.bucket.objects(), &key).await?.is_none_or(|found| found == head.as_bytes()) {
                 break key;
             }
             version += 1;
         };
         // Also if the file is there: its writer may have been killed before it was durable.
-        Writer::new(Arc::clone(&self.objects), key, &head, &self.keys).await
+        Writer::new(Arc::clone(&self.bucket), key, &head, Arc::clone(&self.keys)).await
     }
 
     /// Begins to read the lines of a session, as `orchestra export` writes them; `None` if the archive does not have
@@ -143,7 +147,9 @@ impl Archive {
     pub async fn get(&self, tenant: &str, id: SessionId) -> Result<Option<Reader>, Error> {
         let mut last = None;
         for version in 1..=u32::MAX {
-            let Some(file) = Reader::open(&*self.objects, key(tenant, id, version)).await? else { break };
+            let Some(file) = Reader::open(self.bucket.objects(), key(tenant, id, version)).await? else {
+                break;
+            };
             last = Some(file);
         }
         if let Some(file) = &mut last {
@@ -159,7 +165,7 @@ impl Archive {
     /// A store operation fails.
     pub async fn list(&self, tenant: Option<&str>) -> Result<Vec<Entry>, Error> {
         let prefix = tenant.map_or_else(|| Key::from(ROOT), tenant_key);
-        let (mut listed, mut entries) = (self.objects.list(Some(&prefix)), Vec::new());
+        let (mut listed, mut entries) = (self.bucket.objects().list(Some(&prefix)), Vec::new());
         while let Some(object) = listed.try_next().await.map_err(Error::Store)? {
             entries.extend(entry(&object));
         }
