@@ -34,7 +34,10 @@ memory.embed = "mock/vectors"
 providers.mock = {{ wire = "openai", base_url = "{url}", circuit_failures = 1000 }}
 providers.local = {{ wire = "ollama", base_url = "{url}" }}
 prices."mock/large" = {{ input_usd = 1, output_usd = 2 }}
-roles = {{ default = ["mock/large"], "gpt-4.1" = ["mock/down", "mock/large"], local = ["local/small"] }}
+roles.default = ["mock/large"]
+roles."gpt-4.1" = ["mock/down", "mock/large"]
+roles."gpt-5.4" = ["mock/large"]
+roles.local = ["local/small"]
 tokens = [
   {{ tenant = "shop", subject = "ann", token_env = "ADMIN", admin = true }},
   {{ tenant = "shop", token_env = "DEVELOPER", roles = ["developer"] }},
@@ -163,7 +166,7 @@ class Clients(Nodes):
             self.assertEqual(self.create(**say("fallback", model)).orchestra["model"], "mock/large")
         chunks = list(self.create(**say("why", "desk", stream=True, extra_body={"tone": "warm"})))
         self.assertEqual((text_of(chunks), chunks[-1].usage.total_tokens), ("echo: warm echo: why", 36))
-        self.refusal(400, "unsupported_parameter", self.create, **say("why", "desk", temperature=1))
+        self.refusal(400, "unsupported_parameter", self.create, **say("why", "desk", max_tokens=9))
         self.refusal(404, "model_not_found", self.create, **say("a", "hidden"))
         self.assertIn("`default`", self.refusal(404, "model_not_found", self.create, **say("a", "defalt")).message)
 

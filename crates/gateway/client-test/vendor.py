@@ -35,7 +35,10 @@ class Vendor(ThreadingHTTPServer):
         last = body["messages"][-1]
         text = last["content"]
         if "tools" in body and last["role"] == "user":
-            call = {"index": 0, "id": "a", "function": {"name": "weather", "arguments": '{"city": "Oslo"}'}}
+            # Any other tool is one through which a framework asks for structured output.
+            name = body["tools"][0]["function"]["name"]
+            arguments = '{"city": "Oslo"}' if name == "weather" else '{"degrees": 4}'
+            call = {"index": 0, "id": "a", "function": {"name": name, "arguments": arguments}}
             yield {"tool_calls": [call]}, "tool_calls"
         elif "response_format" in body:
             # Only after a correction does the answer satisfy the schema.
