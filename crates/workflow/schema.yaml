@@ -55,10 +55,10 @@ definitions:
         description: >-
           A history that sessions share. At least one agent or task must have `conversation: true`.
       expose:
-        anyOf: [{enum: [mcp, openai]}, {type: array, items: {enum: [mcp, openai]}}]
+        anyOf: [{enum: [mcp, openai, a2a]}, {type: array, items: {enum: [mcp, openai, a2a]}}]
         description: >-
-          Offers the workflow as a tool of the MCP server, as a model of the OpenAI-compatible endpoint, or as both. By
-          default it is neither.
+          Offers the workflow as a tool of the MCP server, as a model of the OpenAI-compatible endpoint, or as an agent
+          of A2A. By default it is none of these.
       profile:
         type: string
         description: >-

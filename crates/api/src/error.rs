@@ -1,7 +1,10 @@
 //! API errors: RFC 9457 problem details over HTTP, a status with a code over gRPC.
 
 use http::StatusCode;
-use machine::Refusal;
+use machine::{
+    Refusal,
+    limits::{MAP_ITEMS_MAX, MEMORIES_PER_COMMAND},
+};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -228,9 +231,7 @@ impl From<Refusal> for ApiError {
                 let detail = format!("{waiting} steps are waiting for approval; name one with `step`");
                 Self::new(NOT_AWAITING_APPROVAL, detail)
             }
-            Refusal::TooLarge { what, limit } => {
-                Self::new(TOO_LARGE, format!("{what} exceeds the limit of {limit}"))
-            }
+            Refusal::TooLarge { what, limit } => Self::new(TOO_LARGE, exceeded(&what, limit)),
             Refusal::NotReplayable(seq) => Self::invalid(format!(
                 "history: event {} does not follow from the events before it under the rules of this release",
                 seq.0
@@ -260,5 +261,56 @@ impl From<Refusal> for ApiError {
                 Self::new(UNAVAILABLE, "the state changed in the meantime; retry the request")
             }
         }
+    }
+}
+
+/// What the state machine counts. It measures all else in bytes, and its refusals, which are stored, have no unit.
+const COUNTED: [&str; 16] = [
+    "calls",
+    "chunks",
+    "closed waits",
+    "definitions",
+    "events",
+    "keys",
+    "labels",
+    "labels of the ledger",
+    "queues and live tools",
+    "queues with a limit",
+    "retries",
+    "salvaged calls",
+    "schedules of a tenant in one shard",
+    "sessions",
+    "steps",
+    "vectors",
+];
+
+/// Describes a [`Refusal::TooLarge`], with the unit of its limit.
+fn exceeded(what: &str, limit: u64) -> String {
+    // These two have a limit on their number, and another on their size.
+    let is_counted = COUNTED.contains(&what)
+        || [("records", MEMORIES_PER_COMMAND as u64), ("items", MAP_ITEMS_MAX as u64)]
+            .contains(&(what, limit));
+    let has_unit = ["number of", "depth of", "limit of", "in bytes"].iter().any(|unit| what.contains(unit));
+    let (before, after) = match (is_counted, has_unit) {
+        (true, _) => ("the number of ", ""),
+        (false, true) => ("", ""),
+        (false, false) => ("", " bytes"),
+    };
+    format!("{before}{what} exceeds the limit of {limit}{after}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refusal_says_whether_its_limit_is_a_size_or_a_number() {
+        let detail =
+            |what: &str, limit| ApiError::from(Refusal::TooLarge { what: what.into(), limit }).detail;
+        assert_eq!(detail("label", 128), "label exceeds the limit of 128 bytes");
+        assert_eq!(detail("labels", 32), "the number of labels exceeds the limit of 32");
+        assert_eq!(detail("number of scores", 9), "number of scores exceeds the limit of 9");
+        assert!(detail("records", MEMORIES_PER_COMMAND as u64).starts_with("the number of records"));
+        assert!(detail("records", machine::limits::MEMORY_UPDATE_BYTES_MAX as u64).ends_with(" bytes"));
     }
 }

@@ -10,6 +10,7 @@
 //! - **Invariant:** HTTP and gRPC have the same fields, except where `tests/it/parity.rs` lists a difference.
 //! - **Not here:** any I/O. Neither this crate nor `edge`, `auth`, `dashboard` or `router` reaches Raft or RocksDB.
 
+pub mod a2a;
 pub mod approvals;
 pub mod audit;
 pub mod backups;
@@ -31,6 +32,7 @@ pub mod headers;
 pub mod health;
 pub mod history;
 pub mod journal;
+mod json_rpc;
 pub mod keys;
 pub mod mcp;
 pub mod memory;

@@ -2,10 +2,11 @@
 
 use ids::SessionId;
 use serde_json::{Map, Value};
-use workflow::payload::field;
 
+pub use crate::json_rpc::method;
 use crate::{
     endpoint::{Describe, Endpoint},
+    json_rpc::text,
     operations::Operation,
 };
 
@@ -26,12 +27,6 @@ pub const SERVE: Endpoint<(), Map<String, Value>, ()> = Endpoint::new(Operation:
 pub const OWN_TOOLS: &str = "orchestra_";
 /// Follows the id of a session in a `requestState`, and in the id of a request that the server sends.
 pub const SEPARATOR: char = '.';
-
-/// The method of a message.
-#[must_use]
-pub fn method(message: &[u8]) -> Option<String> {
-    text(message, &["method"])
-}
 
 /// The session that a message is about, unless it starts one or concerns none.
 #[must_use]
@@ -54,12 +49,6 @@ pub fn value_path(message: &[u8]) -> &'static [&'static str] {
         Some("signal") => &["params", "arguments", "payload"],
         _ => &["params", "arguments"],
     }
-}
-
-/// The string at a path, without parsing the rest.
-fn text(message: &[u8], path: &[&str]) -> Option<String> {
-    let found = path.iter().try_fold(message, |object, name| object.get(field(object, name)?))?;
-    serde_json::from_slice(found).ok()
 }
 
 #[cfg(test)]

@@ -30,6 +30,7 @@ const RESOURCES: &[(&str, &[&dyn Describe])] = &[
     ("Forks, exports and imports", history::ENDPOINTS),
     ("OpenAI-compatible endpoint", crate::openai::ENDPOINTS),
     ("MCP server", crate::mcp::ENDPOINTS),
+    ("A2A agents", crate::a2a::ENDPOINTS),
     ("Workflows", workflows::ENDPOINTS),
     ("Schedules", schedules::ENDPOINTS),
     ("Memory", memory::ENDPOINTS),

@@ -43,7 +43,8 @@ pub const FOR_CONVERSATION: Endpoint<(), ConversationTokenRequest, SessionToken>
     Endpoint::new(Operation::CreateConversationToken, |doc| {
         doc.summary("Make a short-lived token for this conversation and all its sessions")
             .description("It is like the token for a session. The conversation need not exist yet.")
-            .path("name", name_schema());
+            .path("name", name_schema())
+            .optional_body();
     });
 
 /// Sends the next message of a conversation.

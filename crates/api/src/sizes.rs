@@ -20,9 +20,11 @@ pub const URL_BYTES_MAX: usize = 65_534;
 pub const fn carries_value(operation: Operation) -> bool {
     use Operation::{ApproveStep, SignalSession, StartSession, StartSessions};
     matches!(operation, StartSession | StartSessions | SignalSession | ApproveStep)
+        || operation.is_a2a()
         || matches!(
             operation,
             Operation::CreateChatCompletion
+                | Operation::CreateResponse
                 | Operation::CreateEmbeddings
                 | Operation::ServeMcp
                 | Operation::ImportDocument

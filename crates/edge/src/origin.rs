@@ -15,13 +15,13 @@ use axum::{
     Router,
     body::HttpBody as _,
     extract::{ConnectInfo, Request, State},
-    http::{HeaderMap, HeaderValue, Method, header},
+    http::{HeaderMap, HeaderValue, Method, header, request::Parts, uri::Authority},
     middleware::{Next, from_fn_with_state},
     response::{IntoResponse as _, Response},
 };
 
 use crate::{
-    accept::Endpoints,
+    accept::{Encrypted, Endpoints},
     cors::Cors,
     pages,
     proxies::{FORWARDED_FOR, Proxies},
@@ -106,6 +106,32 @@ impl Edge {
             None => request.headers_mut().remove(FORWARDED_FOR),
         };
         request
+    }
+
+    /// The origin at which the client of a request has reached this process, such as `https://orchestra.example`.
+    ///
+    /// A proxy may pass on what a client has written into `X-Forwarded-Host` and `X-Forwarded-Proto`. So these can
+    /// choose only an accepted host, and only `https`.
+    ///
+    /// # Errors
+    ///
+    /// The request names no accepted host.
+    pub fn own_origin(&self, request: &Parts) -> Result<String, ApiError> {
+        let first = |name: &str| Some(text(&request.headers, name)?.split(',').next()?.trim().to_owned());
+        let local = request.extensions.get::<ConnectInfo<Endpoints>>().and_then(|ConnectInfo(of)| of.local);
+        let is_own = |host: &String| {
+            let is_plain =
+                |of: Authority| !host.contains('@') && (of.host() == host || of.port_u16().is_some());
+            host.parse().is_ok_and(is_plain) && self.is_allowed(host, local)
+        };
+        let named =
+            [first("x-forwarded-host"), request.uri.authority().map(ToString::to_string), first("host")];
+        let host = named.into_iter().flatten().find(is_own);
+        let host =
+            host.ok_or_else(|| ApiError::invalid("Host: expected an accepted host, and at most a port"))?;
+        let is_encrypted = request.extensions.get::<Encrypted>().is_some()
+            || first("x-forwarded-proto").is_some_and(|scheme| scheme.eq_ignore_ascii_case("https"));
+        Ok(format!("{}://{host}", if is_encrypted { "https" } else { "http" }))
     }
 
     fn is_allowed(&self, authority: &str, local: Option<SocketAddr>) -> bool {
@@ -245,6 +271,20 @@ mod tests {
     use axum::body::Body;
 
     use super::*;
+
+    #[test]
+    fn its_own_origin_has_only_an_accepted_host() {
+        let origin = |host: &str, forwarded: &str, scheme: &str| {
+            let request = Request::get("/").header("host", host).header("x-forwarded-host", forwarded);
+            let (parts, ()) = request.header("x-forwarded-proto", scheme).body(()).unwrap().into_parts();
+            Edge::new(&["a.example".into()], "").own_origin(&parts).ok()
+        };
+        assert_eq!(origin("localhost:7100", "a.example", "https").unwrap(), "https://a.example");
+        for foreign in ["b.example", "a.example:1@b.example", "b.example/.localhost", "a.example:b", ""] {
+            assert_eq!(origin("[::1]:7100", foreign, "ftp").unwrap(), "http://[::1]:7100", "{foreign}");
+            assert_eq!(origin(foreign, "", ""), None, "{foreign}");
+        }
+    }
 
     fn refused(request: axum::http::request::Builder, body: &'static str) -> Option<u16> {
         let hosts = ["orchestra.example:8443".into()];

@@ -11,15 +11,17 @@ use edge::responses::Payer;
 use headroom::{Headroom, Lease, Pool, Use};
 use ids::RegionId;
 use parking_lot::Mutex;
-use quick_cache::sync::Cache;
+use quick_cache::{Weighter, sync::Cache};
 use tokio::time::Instant;
 
 use crate::forward::is_success;
 
 /// Number of credentials that are remembered. One that is forgotten costs a few requests to the nodes.
 const CALLERS_MAX: usize = 4_096;
-/// Longer credentials are not remembered, so that strangers cannot fill the memory.
-const CREDENTIAL_BYTES_MAX: usize = 8 << 10;
+/// A longer credential counts as several, so that strangers cannot fill the memory.
+const CREDENTIAL_BYTES: usize = 8 << 10;
+/// Longer credentials are not remembered. No node accepts them.
+const CREDENTIAL_BYTES_MAX: usize = edge::accept::HEAD_BYTES_MAX as usize;
 /// For how long an answer tells which regions a tenant may use.
 const REGIONS_TTL: Duration = Duration::from_secs(30);
 /// Pause before a node is asked for them again that has not answered.
@@ -108,9 +110,18 @@ impl Caller {
     }
 }
 
+#[derive(Clone)]
+struct ByLength;
+
+impl Weighter<Option<HeaderValue>, Arc<Caller>> for ByLength {
+    fn weight(&self, credential: &Option<HeaderValue>, _: &Arc<Caller>) -> u64 {
+        1 + (credential.as_ref().map_or(0, HeaderValue::len) / CREDENTIAL_BYTES) as u64
+    }
+}
+
 /// The recent callers, by credential.
 pub(crate) struct Callers {
-    recent: Cache<Option<HeaderValue>, Arc<Caller>>,
+    recent: Cache<Option<HeaderValue>, Arc<Caller>, ByLength>,
     /// The memory for requests whose credential no node has accepted. It is apart, so they keep no others out.
     strangers: Pool,
 }
@@ -118,7 +129,7 @@ pub(crate) struct Callers {
 impl Callers {
     pub(crate) fn new() -> Self {
         let strangers = Headroom::new(Headroom::process().size() / 8).pool(Use::Requests);
-        Self { recent: Cache::new(CALLERS_MAX), strangers }
+        Self { recent: Cache::with_weighter(CALLERS_MAX, CALLERS_MAX as u64, ByLength), strangers }
     }
 
     /// A lease for a request that holds nothing yet.

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use crate::{
-    billing,
+    a2a, billing,
     callers::{Account, Caller},
     changes,
     forward::{Outgoing, RETRY_TIMEOUT, has_code, is_unavailable},
@@ -73,8 +73,11 @@ async fn within_scope(
     named: Option<&Arc<Region>>,
     request: &Outgoing,
 ) -> Result<Response, ApiError> {
-    use Operation::{CreateChatCompletion, ServeMcp, SetSchedule, StartSession};
-    if [StartSession, SetSchedule, CreateChatCompletion, ServeMcp].contains(&request.plan().operation) {
+    use Operation::{CreateChatCompletion, CreateResponse, ServeMcp, SetSchedule, StartSession};
+    let operation = request.plan().operation;
+    if [StartSession, SetSchedule, CreateChatCompletion, CreateResponse, ServeMcp].contains(&operation)
+        || operation.is_a2a()
+    {
         changes::learn_regions(router, caller).await;
     }
     let before = caller.regions();
@@ -84,7 +87,7 @@ async fn within_scope(
         Err(error) => error.code == error::WRONG_REGION,
     };
     // Any region answers these, so the wrong home does not refuse them.
-    let is_misplaced = request.plan().operation.ignores_residency()
+    let is_misplaced = operation.ignores_residency()
         && named.is_none()
         && matches!(request.plan().subject, Subject::Name(_) | Subject::Other(Placement::Home));
     if (is_refused || is_misplaced) && caller.regions() != before {
@@ -117,6 +120,7 @@ async fn route(
             Operation::GetCost => Box::pin(billing::cost(router, caller, request)).await,
             Operation::ListBilledCalls => Box::pin(billing::calls(router, caller, request)).await,
             Operation::GetStatement => Box::pin(billing::statement(router, caller, request)).await,
+            operation if operation.is_a2a() => Box::pin(a2a::list(router, caller, request)).await,
             _ => Box::pin(list::answer(router, caller, request)).await,
         },
         (Subject::Other(Placement::Nearest), None) => changes::to_nearest(router, caller, request).await,

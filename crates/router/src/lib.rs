@@ -15,6 +15,7 @@
 //!   health.
 //! - **Not here:** checks of tokens, Raft, or stored data.
 
+mod a2a;
 mod billing;
 mod callers;
 mod calls;

@@ -4,7 +4,7 @@ use api::{
     error::{self, ApiError},
     operations::{Operation, Placement, Policy, Retry, Route, Rpc, ServiceLevel, path_parameter},
 };
-use axum::http::{HeaderName, request::Parts};
+use axum::http::{HeaderName, HeaderValue, request::Parts};
 use bytes::Bytes;
 use ids::SessionId;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
@@ -110,6 +110,12 @@ impl Plan {
                 }
                 api::mcp::session(body).map_or(Subject::Start(keys), Subject::Session)
             }
+            Placement::Start if operation.is_a2a() => a2a_subject(body, key, &mut policy),
+            Placement::Start if operation == Operation::CreateResponse => {
+                let idempotency = key.map(|key| Bytes::copy_from_slice(key.as_bytes()));
+                let start = Subject::Start(StartKeys { lock: None, idempotency });
+                api::openai::continued_session(body).map_or(start, Subject::Session)
+            }
             Placement::Start => {
                 let start: StartFields = serde_json::from_slice(body).unwrap_or_default();
                 let lock_key = start.lock_key.and_then(Lenient::text).filter(|key| !key.is_empty());
@@ -201,6 +207,22 @@ fn session_subject(id: Option<&str>) -> Subject {
     id.and_then(|id| id.parse().ok()).map_or(Subject::Other(Placement::Local), Subject::Session)
 }
 
+/// The subject of a request of A2A.
+fn a2a_subject(body: &[u8], key: Option<&HeaderValue>, policy: &mut Policy) -> Subject {
+    let method = api::a2a::method(body);
+    if method.as_deref() == Some("ListTasks") {
+        return Subject::Other(Placement::Merged);
+    }
+    // A second one would be refused, although the first has succeeded.
+    if method.as_deref() == Some("CancelTask") {
+        policy.retry = Retry::Never;
+    }
+    let of_message = || api::a2a::message_id(body).map(|id| Bytes::from(format!("a2a-{id}")));
+    let idempotency = key.map(|key| Bytes::copy_from_slice(key.as_bytes())).or_else(of_message);
+    let start = Subject::Start(StartKeys { lock: None, idempotency });
+    api::a2a::task(body).map_or(start, Subject::Session)
+}
+
 /// The subject of a gRPC call about a schedule or a namespace. The route of the same operation tells which it is.
 fn name_subject(operation: Operation, name: Option<String>) -> Subject {
     let collection = operation.http().and_then(|route| Some(route.path.split_once('{')?.0));
@@ -284,6 +306,19 @@ mod tests {
         assert_eq!(subject(Method::POST, "/v1/sessions", &format!("{{\"id\":\"{id}\"}}")), session);
         let call = SignalSessionRequest { id: text, name: "go".into(), ..Default::default() };
         assert_eq!(grpc(Operation::SignalSession, &call).subject, session);
+    }
+
+    #[test]
+    fn a_request_of_a2a_goes_to_its_task_and_a_list_to_all_regions() {
+        let id = SessionId::new(RegionId(2), ShardId(3), 4);
+        let of = |method: &str, params: serde_json::Value| {
+            let request = serde_json::json!({"method": method, "params": params});
+            subject(Method::POST, "/a2a/desk/", &request.to_string())
+        };
+        assert_eq!(of("GetTask", serde_json::json!({"id": id.to_string()})), Subject::Session(id));
+        let answer = serde_json::json!({"message": {"taskId": id.to_string()}});
+        assert_eq!(of("SendMessage", answer), Subject::Session(id));
+        assert_eq!(of("ListTasks", serde_json::json!({})), Subject::Other(Placement::Merged));
     }
 
     #[test]

@@ -30,7 +30,7 @@ use tonic::Status;
 use tower::{ServiceExt as _, util::MapRequestLayer};
 
 use crate::{
-    certificates, changes, dispatch,
+    a2a, certificates, changes, dispatch,
     forward::{self, Outgoing, RETRY_TIMEOUT},
     grpc::{self, is_call},
     moves,
@@ -44,7 +44,10 @@ pub(crate) fn routes(shared: Arc<Shared>, edge: Edge, secret: Option<HeaderValue
     let (mut http, mut grpc) = (Router::new(), Router::new());
     for (operation, route) in Operation::routes() {
         let Ok(method) = MethodFilter::try_from(route.method.clone()) else { continue };
-        let forwarded = || on(method, move |router, request| forward(router, operation, request));
+        let forwarded = || match operation {
+            Operation::GetAgentCard => on(method, agent_card).layer(Extension(edge.clone())),
+            _ => on(method, move |router, request| forward(router, operation, request)),
+        };
         http = http.route(route.path, own_handler(operation, &route).unwrap_or_else(forwarded));
     }
     let rpcs = Operation::ALL.iter().filter_map(|operation| operation.grpc());
@@ -113,6 +116,18 @@ async fn forward(
     let (parts, body) = request.into_parts();
     let (body, _reservation) = uploads::receive(&router, operation, &parts.headers, body).await?;
     answer(&router, parts, body).await
+}
+
+/// Forwards the request for a card, which names the node, and lets it name this router.
+async fn agent_card(
+    router: State<Arc<Shared>>,
+    Extension(edge): Extension<Edge>,
+    request: Request,
+) -> Result<Response, ApiError> {
+    let (parts, body) = request.into_parts();
+    let (origin, is_head) = (edge.own_origin(&parts)?, parts.method == Method::HEAD);
+    let response = forward(router, Operation::GetAgentCard, Request::from_parts(parts, body)).await?;
+    if is_head { Ok(response) } else { a2a::card_at(&origin, response).await }
 }
 
 async fn answer(router: &Arc<Shared>, parts: Parts, body: Bytes) -> Result<Response, ApiError> {

@@ -32,7 +32,7 @@ use crate::{
 };
 
 /// The label that names the endpoint through which a session was started.
-const ENDPOINT_LABEL: &str = "endpoint";
+pub const ENDPOINT_LABEL: &str = "endpoint";
 /// How often a session is read although no event has arrived. Those in a snapshot wake nobody.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// An output exists as text, parsed, and in the form of its protocol, before and after that is serialized.
@@ -216,7 +216,7 @@ impl Attended {
     }
 
     /// Waits until there is memory for a response with that output.
-    pub(crate) async fn make_room(&mut self) -> Result<()> {
+    pub async fn make_room(&mut self) -> Result<()> {
         let len = self.output_len()?.min(limits::LARGE_VALUE_BYTES_MAX);
         self.permit.reserve(OUTPUT_COPIES * len).await;
         Ok(())

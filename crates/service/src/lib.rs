@@ -77,6 +77,7 @@ pub use sessions::Sessions;
 pub use shards::Shards;
 pub use skipping::{SkippingClock, TimeSkips};
 pub use steering::Steering;
+pub use times::parse_time;
 pub use tokens::StoredTokens;
 pub use waits::{WaitLimit, WaitPermit};
 pub use workflows::{WorkflowRef, Workflows, misspelt_roles};

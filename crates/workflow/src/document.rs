@@ -23,7 +23,7 @@ pub(crate) struct Document {
     pub(crate) retry: Option<Retry>,
     pub(crate) admission: Admission,
     pub(crate) has_profiles: bool,
-    pub(crate) is_exposed: bool,
+    pub(crate) exposure_level: Option<u32>,
     pub(crate) steps: Steps,
 }
 
@@ -57,7 +57,7 @@ impl Read for Document {
         // Read when a session starts.
         let _ = fields.optional::<Durability>("durability");
         let admission = Admission::read(&mut fields);
-        let is_exposed = fields.optional::<Exposures>("expose").is_some();
+        let exposure_level = fields.optional("expose").map(Exposures::level);
         let has_profiles = fields.has("profiles") | fields.has("profile");
         fields.deny_unknown();
         Some(Self {
@@ -68,7 +68,7 @@ impl Read for Document {
             retry,
             admission,
             has_profiles,
-            is_exposed,
+            exposure_level,
             steps: steps?,
         })
     }

@@ -9,6 +9,8 @@ pub enum Exposure {
     Mcp,
     /// The workflow is a model of the OpenAI-compatible endpoint.
     OpenAi,
+    /// The workflow is an agent of A2A.
+    A2a,
 }
 
 impl Exposure {
@@ -18,19 +20,28 @@ impl Exposure {
         match self {
             Self::Mcp => "mcp",
             Self::OpenAi => "openai",
+            Self::A2a => "a2a",
         }
     }
 }
 
 impl Read for Exposure {
     fn read(tree: &Tree, reader: Reader<'_>) -> Option<Self> {
-        reader.keyword(tree, &[Self::Mcp, Self::OpenAi].map(|exposure| (exposure.name(), exposure)))
+        reader
+            .keyword(tree, &[Self::Mcp, Self::OpenAi, Self::A2a].map(|exposure| (exposure.name(), exposure)))
     }
 }
 
 /// A list of endpoints, or a single one.
 #[derive(Debug, Default)]
 pub(crate) struct Exposures(pub(crate) Vec<Exposure>);
+
+impl Exposures {
+    /// The feature level from which all nodes can read the list.
+    pub(crate) fn level(self) -> u32 {
+        if self.0.contains(&Exposure::A2a) { 5 } else { 4 }
+    }
+}
 
 impl Read for Exposures {
     fn read(tree: &Tree, reader: Reader<'_>) -> Option<Self> {

@@ -40,8 +40,11 @@ impl Operation {
             Self::StartSession
             | Self::StartSessions
             | Self::CreateChatCompletion
+            | Self::CreateResponse
             | Self::CreateEmbeddings
             | Self::ServeMcp
+            | Self::ServeA2a
+            | Self::ServeA2aWithSlash
             | Self::SignalSession
             | Self::UpdateSession
             | Self::ScoreSession

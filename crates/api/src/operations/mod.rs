@@ -47,6 +47,12 @@ impl Operation {
         operations.iter().find(|(known, _)| known == method).map(|(_, operation)| *operation)
     }
 
+    /// Whether it takes the requests of A2A.
+    #[must_use]
+    pub const fn is_a2a(self) -> bool {
+        matches!(self, Self::ServeA2a | Self::ServeA2aWithSlash)
+    }
+
     /// The `operationId` in `openapi.json`, such as `startSession`.
     #[must_use]
     pub fn id(self) -> String {

@@ -199,6 +199,10 @@ operations! {
     // Other protocols. A router adds no idempotency key, because a session with one outlives its client.
     CreateChatCompletion: Api, SessionsStart,
         http(POST "/v1/chat/completions", Start, WithClientKey, TimedStart);
+    CreateResponse: Api, SessionsStart,
+        http(POST "/v1/responses", Start, WithClientKey, TimedStart);
+    GetResponse: Api, SessionsRead,
+        http(GET "/v1/responses/{id}", Session, Read, Timed);
     CreateEmbeddings: Api, SessionsStart,
         http(POST "/v1/embeddings", Start, WithClientKey, TimedStart);
     ListModels: Api, SessionsStart,
@@ -208,6 +212,13 @@ operations! {
     // A message about a session goes to its region, and also passes the row of the operation that it stands for.
     ServeMcp: Api, SessionsStart,
         http(POST "/mcp", Start, WithClientKey, Counted);
+    // The same holds for A2A, where the id of a message is its key. Some clients end an agent's URL with a slash.
+    ServeA2a: Api, SessionsStart,
+        http(POST "/a2a/{name}", Start, Idempotent, Counted);
+    ServeA2aWithSlash: Api, SessionsStart,
+        http(POST "/a2a/{name}/", Start, Idempotent, Counted);
+    GetAgentCard: Api, SessionsStart,
+        http(GET "/a2a/{name}/.well-known/agent-card.json", Nearest, Read, Counted);
 
     // Workflows and schedules.
     ListWorkflows: Api, WorkflowsRead,

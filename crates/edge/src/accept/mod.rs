@@ -51,6 +51,8 @@ pub use self::{
 /// Maximum concurrent streams per HTTP/2 connection, for HTTP and gRPC. Clients queue further calls silently. So this
 /// is above the default of `waiting_per_tenant`: calls that wait must not hold up the one that they wait for.
 pub const STREAMS_MAX: u32 = 1_024;
+/// Maximum size of a request's head over HTTP/2: the largest JWT, and hyper's usual 16 KiB for all else.
+pub const HEAD_BYTES_MAX: u32 = 48 << 10;
 /// How long a closing connection gets to write its pending output.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the connection of a trusted proxy stays open after the port has closed. The proxy may be sending a request
@@ -65,6 +67,10 @@ pub struct Endpoints {
     /// The local address.
     pub local: Option<SocketAddr>,
 }
+
+/// In the extensions of a request that has arrived over TLS.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Encrypted;
 
 /// The verified certificate of the client that has sent a request, over HTTP or gRPC.
 #[must_use]
@@ -174,6 +180,9 @@ async fn serve_connection<Io>(
             async move {
                 let mut request = body::wrap(request, body_timeout);
                 request.extensions_mut().insert(ConnectInfo(endpoints));
+                if is_tls {
+                    request.extensions_mut().insert(Encrypted);
+                }
                 if let Some(certified) = certified {
                     request.extensions_mut().insert(certified);
                 }
@@ -194,6 +203,7 @@ async fn serve_connection<Io>(
     let mut builder = auto::Builder::new(TokioExecutor::new());
     builder.http1().timer(TokioTimer::new()).header_read_timeout(None);
     builder.http2().timer(TokioTimer::new()).max_concurrent_streams(STREAMS_MAX);
+    builder.http2().max_header_list_size(HEAD_BYTES_MAX);
     let io = TokioIo::new(TrackedIo::new(io, Arc::clone(&activity)));
     let served = builder.serve_connection(io, service);
     tokio::pin!(served);

@@ -58,6 +58,7 @@ pub async fn serve<Io: AsyncRead + AsyncWrite + Connected + Unpin + Send + 'stat
     let server = tonic::transport::Server::builder()
         .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
         .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
+        .http2_max_header_list_size(accept::HEAD_BYTES_MAX)
         .max_concurrent_streams(accept::STREAMS_MAX);
     server.serve_with_incoming_shutdown(service, incoming, stopped).await.map_err(|error| error.to_string())
 }

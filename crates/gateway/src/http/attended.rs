@@ -1,4 +1,4 @@
-//! What the OpenAI-compatible endpoint and the MCP server share: their clients wait for a session, often on a stream.
+//! What the endpoints of OpenAI, MCP and A2A share: their clients wait for a session, often on a stream.
 
 use std::{collections::BTreeMap, convert::Infallible};
 

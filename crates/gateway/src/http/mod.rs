@@ -1,5 +1,6 @@
 //! The HTTP API.
 
+mod a2a;
 mod approvals;
 mod attended;
 mod audit;
@@ -17,6 +18,7 @@ mod doctor;
 mod events;
 mod health;
 mod history;
+mod json_rpc;
 mod large;
 mod mcp;
 mod memory;

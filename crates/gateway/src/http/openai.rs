@@ -1,26 +1,31 @@
 //! Routes of the OpenAI-compatible endpoint.
 
-use std::{future::ready, sync::Arc};
+use std::{convert::Infallible, future::ready, sync::Arc};
 
 use api::{
-    ApiError,
+    ApiError, Right,
     openai::{Error, Object},
+    sessions::parse_id,
 };
 use axum::{
-    extract::{Path, State},
+    extract::{Path, RawQuery, State},
     http::{HeaderMap, HeaderValue, header},
-    response::{IntoResponse as _, Response},
+    response::{IntoResponse as _, Response, Sse, sse},
 };
 use edge::{LargeFields, parse_apart};
-use futures_util::{StreamExt as _, stream};
+use futures_util::{
+    StreamExt as _,
+    stream::{self, BoxStream},
+};
 use ids::{SessionId, TraceContext};
 use offload::offload;
 use serde_json::{Value, json};
-use service::openai::Chat;
+use service::openai::{Access, Chat};
 
 use super::{
-    Body, Caller, Json, Tenant,
-    attended::{arrival, event_stream},
+    Body, Caller, Json, Tenant, UNBUFFERED,
+    attended::{arrival, event_stream, in_one_line},
+    events::KEEP_ALIVE,
     large, parse,
 };
 use crate::{
@@ -62,6 +67,49 @@ async fn chunks(chat: Chat) -> Reply {
         },
     );
     Ok(event_stream(texts))
+}
+
+pub(super) async fn create_response(
+    State(gateway): State<Arc<Gateway>>,
+    Caller(caller): Caller,
+    headers: HeaderMap,
+    body: Body,
+) -> Reply {
+    let (arrival, body) = (arrival(&gateway, &caller, &headers)?, object(body)?);
+    let trace = arrival.trace;
+    let access = Access { refusal: caller.require(Right::SessionsRead).err(), charge: decoding::charge };
+    let pending = Box::pin(gateway.sessions.openai.respond(arrival, body, access)).await?;
+    decoding::release();
+    let (id, waited) = (pending.id(), Waited::from_now());
+    let response = match pending.is_streamed() {
+        true => pending.events().await.map(named_events),
+        false => pending.whole().await.map(|response| Json(response).into_response()),
+    };
+    Ok(of_session(response, id, trace, waited))
+}
+
+/// Sends each event under the name of its type.
+fn named_events(events: BoxStream<'static, Value>) -> Response {
+    let events = events.map(|event| {
+        let named = sse::Event::default().event(event["type"].as_str().unwrap_or_default());
+        Ok::<_, Infallible>(named.data(in_one_line(event.to_string())))
+    });
+    (UNBUFFERED, Sse::new(events).keep_alive(sse::KeepAlive::new().interval(KEEP_ALIVE))).into_response()
+}
+
+pub(super) async fn get_response(
+    State(gateway): State<Arc<Gateway>>,
+    Tenant(tenant): Tenant,
+    Path(id): Path<String>,
+    RawQuery(query): RawQuery,
+) -> Reply<Json<Value>> {
+    if query.is_some_and(|query| query.split('&').any(|pair| pair == "stream=true")) {
+        let detail = "stream: only the request that creates a response gets its events; leave it out";
+        let error = ApiError::new(api::error::UNSUPPORTED_PARAMETER, detail);
+        return Err(Error { param: Some("stream".to_owned()), ..error.into() });
+    }
+    let id = parse_id(&id)?;
+    Box::pin(gateway.sessions.openai.get_response(&tenant, id)).await.map(Json)
 }
 
 pub(super) async fn embeddings(

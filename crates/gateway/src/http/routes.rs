@@ -11,7 +11,7 @@ use axum::{
 };
 
 use super::{
-    approvals, audit, backups, billing, budgets, cache, calls, changes, clock, cluster, conversations,
+    a2a, approvals, audit, backups, billing, budgets, cache, calls, changes, clock, cluster, conversations,
     doctor, events, health, history, large, mcp, memory, middleware, openai, schedules, session_tokens,
     sessions, slos, standby, status, stream, system, tenants, timeline, tokens, trials, updates, workers,
     workflows,
@@ -94,10 +94,14 @@ fn handler(operation: Operation, method: MethodFilter) -> Option<MethodRouter<Ar
         Operation::ContinueImport => on(method, history::continue_import).layer(import_limit()),
         Operation::FollowChanges => on(method, changes::changes),
         Operation::CreateChatCompletion => on(method, openai::chat),
+        Operation::CreateResponse => on(method, openai::create_response),
+        Operation::GetResponse => on(method, openai::get_response),
         Operation::CreateEmbeddings => on(method, openai::embeddings),
         Operation::ListModels => on(method, openai::models),
         Operation::GetModel => on(method, openai::model),
         Operation::ServeMcp => on(method, mcp::serve),
+        Operation::ServeA2a | Operation::ServeA2aWithSlash => on(method, a2a::serve),
+        Operation::GetAgentCard => on(method, a2a::card),
         Operation::ListWorkflows => on(method, workflows::list),
         Operation::ApplyWorkflow => on(method, workflows::apply),
         Operation::GetWorkflow => on(method, workflows::get),

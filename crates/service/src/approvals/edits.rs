@@ -57,7 +57,8 @@ impl Approvals {
         };
         let (request, arguments) = (EvalRequest::Schema(schema), block_in_place(|| arguments.to_string()));
         match self.evaluator.evaluate(Caller::request(tenant), &request, arguments.as_bytes()).await {
-            Ok(_) => Ok(()),
+            // The schema of an MCP server may be invalid. Then the server checks the arguments.
+            Ok(_) | Err(evaluator::Error::Text(workflow::evaluate::Error::Schema(_))) => Ok(()),
             Err(evaluator::Error::Text(mismatch)) => Err(ApiError::invalid(format!(
                 "value: it does not fit the arguments of `{tool}`: {mismatch}"
             ))),

@@ -54,6 +54,11 @@ impl Call {
         Ok(Self { openai: Arc::clone(openai), session, deadline, is_repeatable })
     }
 
+    /// The call of a session that an earlier request has started. Nobody waits for it.
+    pub(super) fn resume(openai: &Arc<OpenAi>, session: Attended) -> Self {
+        Self { openai: Arc::clone(openai), session, deadline: Instant::now(), is_repeatable: false }
+    }
+
     /// Waits until the session has completed, and there is memory for its output. The future may be dropped, and the
     /// wait taken up again.
     pub(super) async fn completed(&mut self) -> Result<Arc<SessionRow>> {
@@ -87,7 +92,7 @@ impl Call {
         }
     }
 
-    fn failed(&self, failure: &Failure) -> Error {
+    pub(super) fn failed(&self, failure: &Failure) -> Error {
         let code = match failure.code.as_str() {
             _ if failure.class == FailureClass::Limit => error::BUDGET_EXCEEDED,
             code if REQUEST_FAILURES.contains(&code) => error::CALL_REFUSED,
@@ -130,7 +135,7 @@ impl Call {
             "prompt_tokens": total.tokens_in,
             "completion_tokens": total.tokens_out,
             "total_tokens": total.tokens_in.saturating_add(total.tokens_out),
-            "prompt_tokens_details": {"cached_tokens": details.cached},
+            "prompt_tokens_details": {"cached_tokens": details.cached, "cache_write_tokens": details.cache_written},
             "completion_tokens_details": {"reasoning_tokens": details.reasoning},
         });
         let own = json!({"session": id.to_string(), "model": model, "cost_microusd": total.cost_microusd,

@@ -7,7 +7,6 @@ use bytes::Bytes;
 use ids::SessionId;
 use machine::{SessionRow, limits};
 use offload::offload;
-use providers::InvalidParameter;
 use serde_json::{Value, json};
 use workflow::{
     Declared, Format, Task,
@@ -15,7 +14,8 @@ use workflow::{
 };
 
 use super::{
-    OpenAi, Result, call::Call, models::Model, refusal, single_step, take, take_labels, take_model, wrong,
+    OpenAi, Result, call::Call, models::Model, refusal, single_step, take, take_labels, take_model,
+    unsupported, wrong,
 };
 use crate::{attended::Arrival, large_values::outline::unreadable, workflows::WorkflowRef};
 
@@ -23,15 +23,25 @@ use crate::{attended::Arrival, large_values::outline::unreadable, workflows::Wor
 const CHECKED_ATTEMPTS: u32 = 3;
 /// Number of short messages that surely fit into the memory for decoding a request.
 const SHORT_MESSAGES: usize = 100_000;
+/// Parameters that are hints to a workflow, which has its own settings for its models.
+const MODEL_SETTINGS: [&str; 7] = [
+    "temperature",
+    "top_p",
+    "seed",
+    "presence_penalty",
+    "frequency_penalty",
+    "reasoning_effort",
+    "parallel_tool_calls",
+];
 
 /// A chat completion whose session has started.
 #[derive(Debug)]
 pub struct Chat {
     pub(super) call: Call,
     /// As the client has named it.
-    model: String,
+    pub(super) model: String,
     /// In seconds since 1970.
-    created: u64,
+    pub(super) created: u64,
     /// Whether the client wants chunks.
     pub is_streamed: bool,
     /// Whether it wants the usage in a chunk of its own.
@@ -53,7 +63,7 @@ impl OpenAi {
     ) -> Result<Chat> {
         let model = take_model(&mut body)?;
         let is_streamed = take(&mut body, "stream", "true or false")?.unwrap_or(false);
-        let has_usage_chunk = take_stream_options(&mut body, is_streamed)?;
+        let has_usage_chunk = take_stream_options(&mut body)?;
         take_labels(&mut body, &mut arrival)?;
         let found = self.model(&arrival.tenant, &model).await?;
         let (work, is_json) = match found {
@@ -65,33 +75,40 @@ impl OpenAi {
                 ((WorkflowRef::Name(name), offload(len, || large_input(&declared, body, &undecoded))?), false)
             }
         };
-        let call = Call::start(self, arrival, work).await?;
-        let (row, definition) = call.session.read()?;
-        let last = definition.blocks.first().and_then(|block| block.nodes.last());
-        let agent = last.and_then(|node| match &self.specs.get(&definition, *node).ok()?.task {
-            Task::Agent(agent) if agent.tools.is_empty() => {
-                let name = definition.nodes.get(usize::from(*node))?.name.clone();
-                matches!(agent.output, Format::Text | Format::Message)
-                    .then(|| (name, agent.output == Format::Message))
-            }
-            _ => None,
-        });
-        let is_message = agent.as_ref().is_some_and(|(_, is_message)| *is_message);
+        let chat = Chat::new(Call::start(self, arrival, work).await?, Some(model))?;
         // JSON is held back until it has been checked, as a stream cannot take anything back.
-        let writer = agent.map(|(name, _)| name).filter(|_| !is_json);
-        Ok(Chat {
-            call,
-            model,
-            created: row.created_at.as_millis() / 1_000,
-            is_streamed,
-            has_usage_chunk,
-            writer,
-            is_message,
-        })
+        let writer = if is_json { None } else { chat.writer };
+        Ok(Chat { is_streamed, has_usage_chunk, writer, ..chat })
     }
 }
 
 impl Chat {
+    /// The chat of a session, as a whole. Without `model`, that is the role or the workflow which the session runs.
+    pub(super) fn new(call: Call, model: Option<String>) -> Result<Self> {
+        let (row, definition) = call.session.read()?;
+        let last = definition.blocks.first().and_then(|block| block.nodes.last());
+        let agent = last.and_then(|node| match &call.openai.specs.get(&definition, *node).ok()?.task {
+            Task::Agent(agent) if agent.tools.is_empty() => {
+                let name = definition.nodes.get(usize::from(*node))?.name.clone();
+                matches!(agent.output, Format::Text | Format::Message)
+                    .then(|| (name, (agent.output == Format::Message).then(|| agent.role.clone())))
+            }
+            _ => None,
+        });
+        // Only an agent that passes a request on has a message as its output.
+        let (writer, relayed_to) = agent.map_or((None, None), |(name, role)| (Some(name), role));
+        let is_message = relayed_to.is_some();
+        Ok(Self {
+            call,
+            model: model.or(relayed_to).unwrap_or_else(|| format!("workflow:{}", row.workflow)),
+            created: row.created_at.as_millis() / 1_000,
+            is_streamed: false,
+            has_usage_chunk: false,
+            writer,
+            is_message,
+        })
+    }
+
     /// The id of its session.
     #[must_use]
     pub fn id(&self) -> SessionId {
@@ -144,14 +161,13 @@ impl Chat {
 }
 
 /// Returns whether the client asks for a chunk with the usage.
-fn take_stream_options(body: &mut Object, is_streamed: bool) -> Result<bool> {
+fn take_stream_options(body: &mut Object) -> Result<bool> {
     let Some(mut options) = take::<Object>(body, "stream_options", "an object")? else { return Ok(false) };
-    if !is_streamed {
-        return Err(wrong("stream_options", "`stream: true` with it"));
-    }
+    // A hint: it pads chunks, to hide their lengths.
+    options.shift_remove("include_obfuscation");
     let has_usage = take(&mut options, "include_usage", "true or false")?.unwrap_or(false);
     match options.iter().find(|(_, value)| !matches!(value, Value::Null | Value::Bool(false))) {
-        Some((name, _)) => Err(refusal(InvalidParameter::unsupported(&format!("stream_options.{name}")))),
+        Some((name, _)) => Err(unsupported(&format!("stream_options.{name}"))),
         None => Ok(has_usage),
     }
 }
@@ -225,13 +241,15 @@ fn large_input(
 /// The input of a workflow. Each parameter is the input of the same name. The text of the last message is the input
 /// `prompt`, or, without an input `messages`, the only required one that is missing.
 fn input(declared: &Declared, mut body: Object) -> Result<Value> {
-    body.retain(|_, value| !value.is_null());
     let schema = declared.inputs.schema();
     let declares = |name: &str| schema["properties"].get(name).is_some();
+    let is_hint =
+        |name: &str, value: &Value| MODEL_SETTINGS.contains(&name) || providers::is_hint(name, value);
+    body.retain(|name, value| !value.is_null() && (declares(name) || !is_hint(name, value)));
     let Some(required) = schema["required"].as_array() else {
         // It declares no inputs, so nothing says that it reads any other parameter.
         if let Some(name) = body.keys().find(|name| *name != "messages") {
-            return Err(refusal(InvalidParameter::unsupported(name)));
+            return Err(unsupported(name));
         }
         body.insert("prompt".to_owned(), last_text(&body, true)?.into());
         return Ok(body.into());
@@ -250,7 +268,7 @@ fn input(declared: &Declared, mut body: Object) -> Result<Value> {
         }
     }
     match body.keys().find(|name| !declares(name)) {
-        Some(name) => Err(refusal(InvalidParameter::unsupported(name))),
+        Some(name) => Err(unsupported(name)),
         None => Ok(body.into()),
     }
 }

@@ -1,7 +1,7 @@
 //! The OpenAI-compatible endpoint. Each call is a session: of an exposed workflow, or of one with a single agent that
 //! passes the request on. So a plain call costs two commits, its start and its answer.
 //!
-//! - **Invariant:** a parameter has an effect, or the request is refused.
+//! - **Invariant:** a parameter that decides what an answer means has its effect, or the request is refused.
 //! - **Invariant:** a stream that ends well has sent the committed answer.
 
 mod call;
@@ -9,6 +9,7 @@ mod chat;
 mod chunks;
 mod embeddings;
 mod models;
+mod responses;
 
 use std::sync::Arc;
 
@@ -16,12 +17,17 @@ use api::{
     ApiError, error,
     openai::{Error, Object},
 };
+use machine::limits::NAME_BYTES_MAX;
 use providers::InvalidParameter;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use workflow::SpecCache;
 
-pub use self::{chat::Chat, embeddings::Embeddings};
+pub use self::{
+    chat::Chat,
+    embeddings::Embeddings,
+    responses::{Access, PendingResponse},
+};
 use crate::{
     attended::{Arrival, AttendedSessions},
     shards::Shards,
@@ -33,8 +39,10 @@ type Result<T> = std::result::Result<T, Error>;
 
 /// How long a session is kept whose content nobody wants to read again. A retry with its key finds it for that long.
 const SHORT_RETENTION: &str = "10m";
+/// The parameters that become labels of the same name.
+const USER_LABELS: [&str; 2] = ["user", "safety_identifier"];
 
-/// Answers chat completions and embeddings, and lists models.
+/// Answers chat completions, responses and embeddings, and lists models.
 pub struct OpenAi {
     pub(crate) shards: Shards,
     pub(crate) attended: Arc<AttendedSessions>,
@@ -75,9 +83,11 @@ fn take_model(body: &mut Object) -> Result<String> {
 /// Turns what a client says about a call into labels of its session.
 fn take_labels(body: &mut Object, arrival: &mut Arrival) -> Result<()> {
     arrival.labels = take(body, "metadata", "an object of strings")?.unwrap_or_default();
-    for name in ["user", "safety_identifier"] {
+    for name in USER_LABELS {
         arrival.labels.extend(take(body, name, "a string")?.map(|value| (name.to_owned(), value)));
     }
+    // OpenAI takes longer ones, and they change no answer.
+    arrival.labels.retain(|key, value| key.len().max(value.len()) <= NAME_BYTES_MAX);
     Ok(())
 }
 
@@ -87,6 +97,10 @@ fn wrong(name: &str, expected: &str) -> Error {
         reason: format!("expected {expected}"),
         is_unsupported: false,
     })
+}
+
+fn unsupported(name: &str) -> Error {
+    refusal(InvalidParameter::unsupported(name))
 }
 
 fn refusal(parameter: InvalidParameter) -> Error {

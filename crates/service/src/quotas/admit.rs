@@ -211,6 +211,7 @@ fn is_allowed_in_suspension(operation: Operation) -> bool {
             operation,
             Operation::Work | Operation::CancelSession | Operation::DeleteSession | Operation::RevokeToken
         )
-        // Each of its messages is checked as the operation that it stands for.
+        // Each of their messages is checked as the operation that it stands for.
         || operation == Operation::ServeMcp
+        || operation.is_a2a()
 }

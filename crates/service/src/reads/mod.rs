@@ -2,6 +2,7 @@
 //!
 //! - **Invariant:** a read that is not stale ends with a wait until what it shows is durable.
 
+mod asks;
 mod calls;
 mod describe;
 mod events;
@@ -28,8 +29,11 @@ use workers::{Running, Workers};
 use workflow::SpecCache;
 
 pub(crate) use self::events::PageSize;
-pub use self::filter::Filter;
 use self::steps::{build_steps, step_rows};
+pub use self::{
+    asks::{Ask, Asks},
+    filter::Filter,
+};
 use crate::{
     errors,
     large_values::{self, output},

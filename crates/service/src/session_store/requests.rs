@@ -66,8 +66,16 @@ impl SessionStore {
         result
     }
 
+    /// Whether any request was applied to a session under this key, as far as this node's rows show.
+    pub fn has_used_key(&self, tenant: &str, id: SessionId, key: &str) -> Result<bool> {
+        let (key, _) = parts(tenant, key, &[]);
+        let [from, to] =
+            [0, u64::MAX].map(|fingerprint| Key::SignalId(id, machine::request_id(key, fingerprint)));
+        checked(&self.shards.group_of(id)?.latest(), |rows| Ok(!rows.scan(&from, &to, 1).is_empty()))
+    }
+
     /// Claims an idempotency key for a request about a session that is carried out elsewhere.
-    pub(crate) async fn claim(&self, tenant: &str, id: SessionId, key: &str, request: &[&str]) -> Result<()> {
+    pub async fn claim(&self, tenant: &str, id: SessionId, key: &str, request: &[&str]) -> Result<()> {
         let group = self.check_owner(tenant, id).await?;
         let (key, fingerprint) = parts(tenant, key, request);
         let command = Command::Once { session: id, id: machine::request_id(key, fingerprint), command: None };

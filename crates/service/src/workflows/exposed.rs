@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use api::{Result, error, workflows::PAGE_MAX};
-use workflow::{Declared, Exposure};
+use machine::Definition;
+use workflow::{Declared, Exposure, Format, Task};
 
 use super::{WorkflowRef, Workflows};
 
@@ -25,6 +26,14 @@ impl Workflows {
             Err(refusal) if refusal.code == error::UNKNOWN_WORKFLOW => Ok(None),
             Err(error) => Err(error),
         }
+    }
+
+    /// The last step of a workflow, if it is an agent whose last text is the output.
+    pub fn text_writer(&self, definition: &Definition) -> Option<String> {
+        let last = *definition.blocks.first()?.nodes.last()?;
+        let spec = self.specs.get(definition, last).ok()?;
+        let writes_text = matches!(&spec.task, Task::Agent(agent) if agent.output == Format::Text);
+        definition.nodes.get(usize::from(last)).filter(|_| writes_text).map(|node| node.name.clone())
     }
 
     /// The first `limit` workflows after `after` that are exposed at an endpoint, sorted by name. Also returns the last

@@ -192,8 +192,8 @@ impl Compiler<'_> {
         if self.reads_error.get() || self.extends_templates.get() || document.has_profiles {
             self.requires_level(4);
         }
-        if document.is_exposed {
-            self.requires_level(4);
+        if let Some(level) = document.exposure_level {
+            self.requires_level(level);
             if document.name.value.starts_with("orchestra_") {
                 let message = "names that begin with `orchestra_` are those of the MCP server's own tools";
                 self.diagnostics.add(document.name.at, message);

@@ -8,8 +8,8 @@ use machine::{Decision, SessionRow, hash};
 use serde_json::{Value, json};
 use service::{approvals::ApprovalRef, attended::Attended};
 
-use super::{exchange::Exchange, protocol::Error};
-use crate::rights;
+use super::exchange::Exchange;
+use crate::{http::json_rpc::Error, rights};
 
 /// Maximum size of a value that a form shows. Larger ones are decided in the inbox.
 const SHOWN_BYTES_MAX: usize = 64 << 10;

@@ -12,8 +12,8 @@ use serde_json::{Value, json};
 use service::attended::Attended;
 use tokio::time::Instant;
 
-use super::{approvals::Waits, exchange::Exchange, protocol::Error, results};
-use crate::http::events;
+use super::{approvals::Waits, exchange::Exchange, results};
+use crate::http::{events, json_rpc::Error};
 
 /// How long a session may run before it becomes a task.
 const WAIT_FOR_TASK: Duration = Duration::from_secs(1);

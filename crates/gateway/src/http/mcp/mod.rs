@@ -28,9 +28,12 @@ use workflow::payload::Payload;
 
 use self::{
     exchange::Exchange,
-    protocol::{Client, Error, Message, SESSION_HEADER},
+    protocol::{Client, SESSION_HEADER},
 };
-use super::{Body, Caller, Json};
+use super::{
+    Body, Caller, Json,
+    json_rpc::{Error, Message},
+};
 use crate::state::Gateway;
 
 pub(super) async fn serve(
@@ -78,7 +81,7 @@ async fn answer(exchange: Exchange, message: Message, value: Option<Payload>) ->
         ("tasks/get" | "tasks/update" | "tasks/cancel", true) => {
             exchange.serve_task(&method, &params).await?
         }
-        _ => return Err(Error::unknown_method(&method, &exchange.client)),
+        _ => return Err(protocol::unknown_method(&method, &exchange.client)),
     };
     Ok(exchange.respond(result))
 }

@@ -1,14 +1,10 @@
-//! JSON-RPC, and what differs between the revisions: 2026-07-28 describes the client in every request, and 2025-11-25
-//! in a handshake.
+//! What differs between the revisions: 2026-07-28 describes the client in every request, and 2025-11-25 in a handshake.
 
-use api::{ApiError, error, openai::Object};
-use axum::{
-    http::{HeaderMap, HeaderValue, StatusCode, header},
-    response::{IntoResponse as _, Response},
-};
+use api::ApiError;
+use axum::http::{HeaderMap, StatusCode};
 use serde_json::{Value, json};
 
-use crate::http::Json;
+use crate::http::json_rpc::{Error, INVALID_PARAMS, Message};
 
 const STATELESS: &str = "2026-07-28";
 /// The revisions with a handshake, newest first. They agree in all that this server does.
@@ -18,46 +14,9 @@ pub(super) const SESSION_HEADER: &str = "mcp-session-id";
 /// Begins the session id of a client that shows forms. The id is all that a node needs to remember of a handshake.
 const WITH_FORMS: &str = "forms-";
 
-const PARSE_ERROR: i32 = -32700;
-const INVALID_REQUEST: i32 = -32600;
-const METHOD_NOT_FOUND: i32 = -32601;
-const INVALID_PARAMS: i32 = -32602;
-const INTERNAL_ERROR: i32 = -32603;
 const HEADER_MISMATCH: i32 = -32020;
 const MISSING_CAPABILITY: i32 = -32021;
 const UNSUPPORTED_VERSION: i32 = -32022;
-
-/// A client's message. Parameters are an object.
-pub(super) enum Message {
-    Request(String, Value),
-    Notification(String, Value),
-    /// Its result; null if it has an error.
-    Response(Value),
-}
-
-impl Message {
-    /// Returns the id too, which is null for a notification.
-    pub(super) fn read(mut message: Object) -> Result<(Value, Self), Error> {
-        let is_response = message.contains_key("result") || message.contains_key("error");
-        let mut take = |name: &str| message.shift_remove(name);
-        let (version, id, params) =
-            (take("jsonrpc"), take("id"), take("params").filter(|params| !params.is_null()));
-        let params = params.unwrap_or_else(|| json!({}));
-        let is_valid = version.is_some_and(|version| version == "2.0") && params.is_object();
-        match (take("method"), id) {
-            (Some(Value::String(method)), None) if is_valid => {
-                Ok((Value::Null, Self::Notification(method, params)))
-            }
-            (Some(Value::String(method)), Some(id @ (Value::String(_) | Value::Number(_)))) if is_valid => {
-                Ok((id, Self::Request(method, params)))
-            }
-            (None, Some(id)) if is_valid && is_response => {
-                Ok((id, Self::Response(take("result").unwrap_or_default())))
-            }
-            _ => Err(Error::refused(INVALID_REQUEST, "expected one message of JSON-RPC 2.0")),
-        }
-    }
-}
 
 /// What a client can do.
 pub(super) struct Client {
@@ -157,70 +116,18 @@ pub(super) fn discovery() -> Value {
     json!({"supportedVersions": versions(), "capabilities": capabilities, "ttlMs": 0, "cacheScope": "private"})
 }
 
-/// An error of JSON-RPC.
-pub(super) struct Error {
-    status: StatusCode,
-    /// `code`, `message` and `data`.
-    body: Box<Value>,
-    /// Set if routers and clients have to act on its status and headers.
-    of_transport: Option<Box<ApiError>>,
-}
-
-impl Error {
-    fn refused(code: i32, message: impl Into<String>) -> Self {
-        let message: String = message.into();
-        let body = Box::new(json!({"code": code, "message": message}));
-        Self { status: StatusCode::BAD_REQUEST, body, of_transport: None }
-    }
-
-    fn with_data(mut self, data: Value) -> Self {
-        self.body["data"] = data;
-        self
-    }
-
-    pub(super) fn unreadable(error: ApiError) -> Self {
-        let of_transport = (error.code == error::TOO_LARGE).then(|| Box::new(error.clone()));
-        Self { of_transport, ..Self::refused(PARSE_ERROR, error.detail) }
-    }
-
-    pub(super) fn unknown_method(method: &str, client: &Client) -> Self {
-        // After a handshake, 404 tells a client that its session is over.
-        let status = if client.is_stateless { StatusCode::NOT_FOUND } else { StatusCode::OK };
-        let method: String = method.chars().take(64).collect();
-        Self { status, ..Self::refused(METHOD_NOT_FOUND, format!("unknown method {method:?}")) }
-    }
-
-    pub(super) fn message(&self, id: &Value) -> Value {
-        let mut message = json!({"jsonrpc": "2.0", "error": self.body});
-        if !id.is_null() {
-            message["id"] = id.clone();
-        }
-        message
-    }
-
-    pub(super) fn response(self, id: &Value) -> Response {
-        let body = Json(self.message(id));
-        let Some(error) = self.of_transport else { return (self.status, body).into_response() };
-        let (mut head, _) = error.into_response().into_parts();
-        head.headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
-        (head, body).into_response()
-    }
-}
-
-/// Whether an error says nothing about the request, which another node or a later attempt may carry out.
-pub(super) fn is_of_transport(error: &ApiError) -> bool {
-    matches!(error.code.status, 421 | 500..) || error.code == error::OVERLOADED
+pub(super) fn unknown_method(method: &str, client: &Client) -> Error {
+    // After a handshake, 404 tells a client that its session is over.
+    Error::unknown_method(method).with_status(if client.is_stateless {
+        StatusCode::NOT_FOUND
+    } else {
+        StatusCode::OK
+    })
 }
 
 impl From<ApiError> for Error {
     fn from(error: ApiError) -> Self {
-        let code =
-            if matches!(error.code.status, 421 | 429 | 500..) { INTERNAL_ERROR } else { INVALID_PARAMS };
-        let refused = Self::refused(code, error.detail.clone()).with_data(json!({"code": error.code.name}));
-        Self {
-            status: StatusCode::OK,
-            of_transport: is_of_transport(&error).then(|| Box::new(error)),
-            ..refused
-        }
+        let data = json!({"code": error.code.name});
+        Self::of_api(error, INVALID_PARAMS).with_data(data)
     }
 }

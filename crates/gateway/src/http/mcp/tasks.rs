@@ -5,7 +5,8 @@ use machine::{SessionRow, SessionStatus};
 use serde_json::{Value, json};
 use service::attended::Attended;
 
-use super::{approvals::Approval, exchange::Exchange, protocol::Error, results};
+use super::{approvals::Approval, exchange::Exchange, results};
+use crate::http::json_rpc::Error;
 
 const POLL_INTERVAL_MS: u64 = 1_000;
 

@@ -12,16 +12,14 @@ use serde_json::{Value, json};
 use service::{WorkflowRef, attended::Attended, reads::Filter};
 use workflow::{Exposure, payload::Payload};
 
-use super::{
-    approvals::SEAL_LEN,
-    call::Call,
-    exchange::Exchange,
-    protocol::{Error, SESSION_HEADER, is_of_transport},
-    results,
-};
+use super::{approvals::SEAL_LEN, call::Call, exchange::Exchange, protocol::SESSION_HEADER, results};
 use crate::{
     decoding,
-    http::{Json, attended::arrival},
+    http::{
+        Json,
+        attended::arrival,
+        json_rpc::{Error, is_of_transport},
+    },
     pipeline::Waited,
 };
 
