@@ -61,6 +61,14 @@ impl Redactor {
         known.matcher = None;
     }
 
+    /// Stops removing a secret that has expired. Tokens are long and change often, so they would slow every search.
+    pub fn forget(&self, value: &str) {
+        let mut known = self.known.lock();
+        if known.secrets.remove(value).is_some() {
+            known.matcher = None;
+        }
+    }
+
     /// Returns the text without any known secret.
     #[must_use]
     pub fn redact(&self, text: &str) -> String {
