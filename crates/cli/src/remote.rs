@@ -22,6 +22,9 @@ pub(crate) struct Remote {
     /// Bearer token.
     #[arg(long, env = "ORCHESTRA_TOKEN", hide_env_values = true, global = true)]
     pub(crate) token: Option<String>,
+    /// File with the bearer token, for one that expires: it is read again. `--token` takes precedence.
+    #[arg(long, env = "ORCHESTRA_TOKEN_FILE", global = true)]
+    pub(crate) token_file: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) certificate: CertificateFiles,
     /// Name of the region that the command concerns, if --url is that of a router. Not needed for existing sessions:
@@ -40,12 +43,13 @@ impl Remote {
     pub(crate) fn client(&self) -> anyhow::Result<Client> {
         output::set_format(self.output, self.wide);
         let certificate = self.certificate.read()?;
-        Client::with_certificate(
+        let client = Client::with_certificate(
             &self.url,
             self.token.clone(),
             certificate.as_ref(),
             self.ca.as_deref(),
             self.region.as_deref(),
-        )
+        )?;
+        Ok(client.with_token_file(self.token_file.clone()))
     }
 }

@@ -41,6 +41,8 @@ pub(crate) struct Client {
     /// Index of the node in use.
     current: AtomicUsize,
     token: Option<String>,
+    /// Read for each request, unless there is a token.
+    token_file: Option<std::path::PathBuf>,
     /// For routers.
     region: Option<HeaderValue>,
     /// The nearest region according to the first response; `None` if that came from no router.
@@ -86,7 +88,19 @@ impl Client {
             clients.push((route, http.build()?));
         }
         let region = region.map(HeaderValue::from_str).transpose().context("--region: invalid name")?;
-        Ok(Self { clients, bases, current: AtomicUsize::new(0), token, region, nearest: OnceLock::new() })
+        Ok(Self {
+            clients,
+            bases,
+            current: AtomicUsize::new(0),
+            token,
+            token_file: None,
+            region,
+            nearest: OnceLock::new(),
+        })
+    }
+
+    pub(crate) fn with_token_file(self, token_file: Option<std::path::PathBuf>) -> Self {
+        Self { token_file, ..self }
     }
 
     fn http_for(&self, url: &Url) -> &reqwest::Client {
@@ -138,6 +152,10 @@ impl Client {
         let mut request = self.http_for(&url).request(method, url);
         if let Some(token) = &self.token {
             request = request.bearer_auth(token);
+        } else if let Some(file) = &self.token_file {
+            let token = textfile::read_to_string(file);
+            request = request
+                .bearer_auth(token.with_context(|| format!("--token-file {}", file.display()))?.trim());
         }
         if let Some(region) = &self.region {
             request = request.header(REGION_HEADER, region);

@@ -121,6 +121,9 @@ pub(crate) struct RunWorkerArgs {
     /// Bearer token.
     #[arg(long, env = "ORCHESTRA_TOKEN", hide_env_values = true)]
     token: Option<String>,
+    /// File with the bearer token, for one that expires: it is read again. `--token` takes precedence.
+    #[arg(long, env = "ORCHESTRA_TOKEN_FILE")]
+    token_file: Option<std::path::PathBuf>,
     #[command(flatten)]
     certificate: CertificateFiles,
     /// Give the worker's token and client certificate to the command, which can then act as the worker.
@@ -273,9 +276,13 @@ pub(crate) async fn run_worker(args: RunWorkerArgs) -> anyhow::Result<ExitCode> 
         Some(path) => Some(textfile::read(path).with_context(|| path.display().to_string())?),
         None => None,
     };
-    let identity = Identity { certificate: args.certificate.read()?, version: args.worker_version };
+    let token_file = args.token_file.as_deref().filter(|_| args.token.is_none());
+    let token_source = token_file.map(sdk::TokenSource::from_file);
+    let identity =
+        Identity { certificate: args.certificate.read()?, version: args.worker_version, token_source };
     let credentials = Credentials {
         token: args.token.as_deref(),
+        token_file,
         client_cert: args.certificate.client_cert.as_deref(),
         client_key: args.certificate.client_key.as_deref(),
     };

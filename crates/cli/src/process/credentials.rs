@@ -23,6 +23,7 @@ pub(crate) type Environment = Vec<(OsString, Option<OsString>)>;
 /// What a worker authenticates with.
 pub(crate) struct Credentials<'a> {
     pub(crate) token: Option<&'a str>,
+    pub(crate) token_file: Option<&'a Path>,
     pub(crate) client_cert: Option<&'a Path>,
     pub(crate) client_key: Option<&'a Path>,
 }
@@ -32,6 +33,7 @@ impl Credentials<'_> {
     pub(crate) fn passed(&self) -> Environment {
         let variables = [
             (TOKEN, self.token.map(OsString::from)),
+            ("ORCHESTRA_TOKEN_FILE", self.token_file.map(OsString::from)),
             (CLIENT_CERT, self.client_cert.map(OsString::from)),
             (CLIENT_KEY, self.client_key.map(OsString::from)),
         ];
@@ -40,8 +42,12 @@ impl Credentials<'_> {
 
     /// Removes [`VARIABLES`], and every other variable that has the token or the key, or names a file with one.
     pub(crate) fn withheld(&self) -> Environment {
-        let secrets =
-            [self.token.map(str::to_owned), env::var(TOKEN).ok(), self.client_key.and_then(read_small)];
+        let secrets = [
+            self.token.map(str::to_owned),
+            env::var(TOKEN).ok(),
+            self.token_file.and_then(read_small),
+            self.client_key.and_then(read_small),
+        ];
         let secrets = secrets.iter().flatten().map(|secret| secret.trim());
         let secrets: Vec<&str> = secrets.filter(|secret| secret.len() >= SECRET_BYTES_MIN).collect();
         let has_secret = |text: &str| secrets.iter().any(|secret| text.contains(secret));
