@@ -15,6 +15,7 @@ import {
 import { loadFileDescriptorSetFromBuffer, type MethodDefinition } from "@grpc/proto-loader";
 import { DESCRIPTORS } from "./api.generated.js";
 import type { Methods } from "./generated/messages.js";
+import { type Credentials, TokenSource } from "./tokens.js";
 
 const KEEPALIVE_MS = 3_000;
 /** No attempt to connect takes longer than this. */
@@ -76,9 +77,7 @@ export const FIELDS = new Map(
 );
 
 /** Settings that all nodes of a cluster share. */
-export interface ConnectionOptions {
-  /** By default `$ORCHESTRA_TOKEN`. */
-  token?: string;
+export interface ConnectionOptions extends Credentials {
   /** Certificates of the authorities to trust, as PEM; by default the file `$ORCHESTRA_CA`, or those of the system. */
   ca?: string | Buffer;
 }
@@ -86,14 +85,22 @@ export interface ConnectionOptions {
 /** Opens connections. */
 export class Connector {
   readonly #ca: Buffer | null;
-  readonly metadata = new Metadata();
+  readonly #region?: string;
+  readonly tokens: TokenSource;
 
   constructor(options: ConnectionOptions, region?: string) {
-    const token = (options.token ?? process.env.ORCHESTRA_TOKEN ?? "").trim();
-    if (token) this.metadata.set("authorization", `Bearer ${token}`);
-    if (region) this.metadata.set("orchestra-region", region);
+    this.tokens = new TokenSource(options);
+    this.#region = region;
     const path = process.env.ORCHESTRA_CA || AUTHORITIES.find((path) => existsSync(path));
     this.#ca = options.ca ? Buffer.from(options.ca) : path ? readFileSync(path) : null;
+  }
+
+  /** The headers of a call, with the token that was last got. */
+  get metadata(): Metadata {
+    const metadata = new Metadata();
+    if (this.tokens.current) metadata.set("authorization", `Bearer ${this.tokens.current}`);
+    if (this.#region) metadata.set("orchestra-region", this.#region);
+    return metadata;
   }
 
   /** Opens a connection to a node. Connects when it is used. */

@@ -9,6 +9,7 @@ import * as errors from "./generated/errors.js";
 import type { StartSessionResponse } from "./generated/messages.js";
 import { NearestKey } from "./nearest.js";
 import { Starts } from "./starts.js";
+import { Bearer } from "./tokens.js";
 
 /** How long a request is repeated while no node takes it: longer than any election or takeover. */
 const RETRY_TIMEOUT_MS = 20_000;
@@ -71,7 +72,10 @@ export class Nodes {
     const key = given || new NearestKey(this.#nearest, this.#keySuffix);
     const signal = this.#signal(abort);
     const retry = new Retry(signal, request.wait_ms);
+    const bearer = new Bearer(this.#connector.tokens);
     for (let isFirst = true; ; isFirst = false) {
+      await bearer.prepare();
+      signal.throwIfAborted();
       const [url, connection] = this.#connection();
       let isSent = false;
       let nearest = "";
@@ -91,6 +95,7 @@ export class Nodes {
       } catch (error) {
         const code = header((error as Partial<ServiceError>).metadata, "orchestra-code");
         if (isSent && key instanceof NearestKey && key.redirect(code, nearest)) continue;
+        if (bearer.renews(error)) continue;
         await retry.pause(error);
         this.#leave(url);
       }
@@ -108,7 +113,7 @@ export class Nodes {
   }
 
   #shared(connection: Connection): Starts {
-    const starts = this.#starts.get(connection) ?? new Starts(connection, this.#connector.metadata);
+    const starts = this.#starts.get(connection) ?? new Starts(connection, this.#connector);
     this.#starts.set(connection, starts);
     return starts;
   }
@@ -122,7 +127,10 @@ export class Nodes {
     const signal = this.#signal(given);
     const { path, requestSerialize, responseDeserialize } = method(name);
     let retry = new Retry(signal);
+    const bearer = new Bearer(this.#connector.tokens, { isStream: true });
     for (;;) {
+      await bearer.prepare();
+      signal.throwIfAborted();
       const began = Date.now();
       const [url, connection] = this.#connection();
       let cancel = () => {};
@@ -130,7 +138,7 @@ export class Nodes {
         await reach(connection, url);
         signal.throwIfAborted();
         const [request, headers = {}] = following.request();
-        const metadata = this.#connector.metadata.clone();
+        const { metadata } = this.#connector;
         for (const [name, value] of Object.entries(headers)) metadata.set(name, value);
         const stream = connection.makeServerStreamRequest(
           ...([path, requestSerialize, responseDeserialize, request, metadata] as const),
@@ -139,6 +147,7 @@ export class Nodes {
         signal.addEventListener("abort", cancel);
         for await (const message of stream as AsyncIterable<Response<Name>>) {
           retry = new Retry(signal);
+          bearer.noteAccepted();
           yield message;
         }
         if (await following.isOver()) return;
@@ -148,6 +157,7 @@ export class Nodes {
       } catch (error) {
         // It was open, however long ago the last message was.
         if (Date.now() - began > CONNECTED_AFTER_MS) retry = new Retry(signal);
+        if (bearer.renews(error)) continue;
         await retry.pause(error);
         this.#leave(url);
       } finally {
@@ -188,7 +198,10 @@ export class Nodes {
   ): Promise<Response<Name>> {
     const signal = this.#signal(options.signal);
     const retry = new Retry(signal, (request as Fields).wait_ms);
+    const bearer = new Bearer(this.#connector.tokens);
     for (;;) {
+      await bearer.prepare();
+      signal.throwIfAborted();
       const [url, connection] = this.#connection();
       let isSent = false;
       try {
@@ -198,6 +211,8 @@ export class Nodes {
         options.check?.(response);
         return response;
       } catch (error) {
+        // A call whose token is refused has had no effect.
+        if (bearer.renews(error)) continue;
         await retry.pause(error, options.isOnce && isSent);
         this.#leave(url);
       }

@@ -1,7 +1,7 @@
 /** The stream that the starts and waits of a busy client share. It costs both sides less than a call for each. */
 
 import { type ClientDuplexStream, type Client as Connection, type Metadata, status } from "@grpc/grpc-js";
-import { asCallError, header, method, type Request } from "./connection.js";
+import { asCallError, type Connector, header, method, type Request } from "./connection.js";
 import type { StartSessionResponse, StartSessionsResponse } from "./generated/messages.js";
 import { asField, Outbox } from "./outbox.js";
 
@@ -28,15 +28,15 @@ interface Open {
 
 export class Starts {
   readonly #connection: Connection;
-  readonly #metadata: Metadata;
+  readonly #connector: Connector;
   readonly #pending = new Map<number, Pending>();
   #open?: Open;
   #tag = 0;
   #periodEnd = 0;
 
-  constructor(connection: Connection, metadata: Metadata) {
+  constructor(connection: Connection, connector: Connector) {
     this.#connection = connection;
-    this.#metadata = metadata;
+    this.#connector = connector;
   }
 
   /** Sends a start or a wait at most once. Returns nothing if it needs a call of its own. */
@@ -87,7 +87,7 @@ export class Starts {
       STARTS.path,
       encoded,
       STARTS.responseDeserialize,
-      this.#metadata,
+      this.#connector.metadata,
     );
     const outbox = new Outbox(stream);
     const idle = setTimeout(() => {

@@ -29,6 +29,7 @@ import { type Ending, Parts } from "./parts.js";
 import { signaled } from "./promises.js";
 import { isLong, parseInSlices } from "./slices.js";
 import type { Handler } from "./task.js";
+import { Bearer } from "./tokens.js";
 import { type ToolDefinition, type ToolFunction, Tools } from "./tools.js";
 
 /** The cluster keeps no more of a progress report. */
@@ -89,6 +90,7 @@ export interface WorkerOptions extends ConnectionOptions {
 export class Worker {
   readonly #given: string[];
   readonly #connector: Connector;
+  readonly #bearer: Bearer;
   readonly #credentials: ConnectionOptions;
   readonly #capacity: number;
   readonly #grace: number;
@@ -122,16 +124,17 @@ export class Worker {
     this.#given = checkUrls(urls);
     this.urls = this.#given;
     this.#connector = new Connector(options);
+    this.#bearer = new Bearer(this.#connector.tokens);
     this.#capacity = options.capacity ?? 8;
     this.#name = options.name ?? `${hostname()}-${process.pid}`;
     this.#trials = options.trials ?? false;
     this.#concurrentWaits = options.concurrentWaits ?? false;
-    const { grace = GRACE_MS, version, token, ca } = options;
+    const { grace = GRACE_MS, version, token, tokenFile, ca } = options;
     if (version !== undefined && !(typeof version === "string" && version)) {
       throw new TypeError(`version: expected a string that is not empty, got ${JSON.stringify(version)}`);
     }
     this.#version = version ?? "";
-    this.#credentials = { token, ca };
+    this.#credentials = { token, tokenFile, ca };
     this.#grace = typeof grace === "string" ? milliseconds(grace, "grace") : (grace ?? GRACE_MS);
     if (!(this.#grace >= 0)) throw new RangeError(`grace: expected 0 or more milliseconds, got ${this.#grace}`);
     this.#log = options.log ?? console.error;
@@ -182,9 +185,11 @@ export class Worker {
     if (this.#handlers.size === 0) throw new Error("the worker has no handlers: register them with `worker.task`");
     if (this.#isLeaving) throw new Error("the worker was stopped: make a new one");
     if (options.handleSignals !== false) stopAtSignals(this);
+    const renewal = this.#connector.tokens.keepFresh();
     try {
       await this.#connect();
     } finally {
+      clearInterval(renewal);
       ignoreSignals(this);
       for (const task of this.#running.values()) task.abort();
       this.#running.clear();
@@ -205,6 +210,7 @@ export class Worker {
         continue;
       } catch (error) {
         if (this.#isFinished) return;
+        if (this.#bearer.renews(error)) continue;
         const { code, details, message, metadata } = error as Partial<ServiceError>;
         if (header(metadata, "orchestra-grpc-port")) throw new WrongPort(WrongPort.code, `${url}: ${details}`);
         if (code !== undefined && REFUSED.includes(code)) {
@@ -227,6 +233,7 @@ export class Worker {
 
   /** Runs one connection, until the node asks for its end. */
   async #connection(url: string): Promise<void> {
+    await this.#bearer.prepare();
     const connection = this.#connector.open(url);
     let heartbeat: NodeJS.Timeout | undefined;
     let link: Link | undefined;
@@ -270,6 +277,7 @@ export class Worker {
   #greeted(url: string, link: Link, welcome: messages.Welcome): void {
     this.#log(`connected to ${url}`);
     this.#quietUntil.clear();
+    this.#bearer.noteAccepted();
     this.#learn(url, welcome.endpoints);
     if (welcome.batches) link.useBatches();
     this.#link = link;

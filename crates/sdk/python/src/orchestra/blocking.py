@@ -20,6 +20,7 @@ from .starts import StartOptions
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
+from .tokens import Token
 
 _P = ParamSpec("_P")
 _T = TypeVar("_T")
@@ -198,7 +199,7 @@ class BlockingClient(_Blocking[Client]):
     _kind = Client
 
     def __init__(
-        self, *urls: str, token: str | None = None, ca: bytes | None = None, region: str | None = None
+        self, *urls: str, token: Token | None = None, ca: bytes | None = None, region: str | None = None
     ) -> None:
         self.aio = self._kind(*urls, token=token, ca=ca, region=region)
         self._thread = LoopThread()

@@ -19,6 +19,7 @@ from .connection import Connector, Error, bind, check_process, check_urls, close
 from .messages import encode, to_fields
 from .nearest import NearestKey, header
 from .starter import Request, Starter, rpc_error
+from .tokens import Bearer, Token
 from .values import from_json
 
 _T = TypeVar("_T")
@@ -53,7 +54,7 @@ class _Link:
     def __init__(self, connector: Connector, url: str) -> None:
         self._channel = connector.open(url)
         self._methods: dict[str, Any] = {}
-        self.starter = Starter(self._channel, connector.metadata)
+        self.starter = Starter(self._channel, connector)
 
     def method(self, name: str) -> Any:
         if name not in self._methods:
@@ -69,7 +70,7 @@ class Caller:
     """The connections of a client, and the node that it asks next."""
 
     def __init__(
-        self, *urls: str, token: str | None = None, ca: bytes | None = None, region: str | None = None
+        self, *urls: str, token: Token | None = None, ca: bytes | None = None, region: str | None = None
     ) -> None:
         self._connector = Connector(token, ca, region)
         self._urls = check_urls(urls)
@@ -94,7 +95,9 @@ class Caller:
         """Repeats a start as `_call` would, and follows routers to the nearest region."""
         timeout = _timeout(request) + request.wait_ms / 1000
         pause, until = PAUSE_MIN, 0.0 if request.wait_ms else time.monotonic() + timeout
+        bearer = Bearer(self._connector.tokens)
         while True:
+            await bearer.prepare()
             began, node = time.monotonic(), self._current
             request.idempotency_key = str(key)
             try:
@@ -105,6 +108,8 @@ class Caller:
                 nearest = self._learn_nearest(error.initial_metadata(), error.trailing_metadata())
                 code = header("orchestra-code", error.trailing_metadata())
                 if isinstance(key, NearestKey) and key.redirect(code, nearest):
+                    continue
+                if bearer.renews(error):
                     continue
                 if not until or (request.wait_ms and _was_cut_off(error, began)):
                     until = time.monotonic() + _timeout(request)
@@ -197,11 +202,15 @@ class Caller:
     async def _repeat(self, attempt: Callable[[int], Awaitable[_T]], timeout: float | None) -> _T:
         """Makes attempts at one node after the other. Without `timeout`, the time counts from the first failure."""
         pause, until = PAUSE_MIN, timeout and time.monotonic() + timeout
+        bearer = Bearer(self._connector.tokens)
         while True:
+            await bearer.prepare()
             began, node = time.monotonic(), self._current
             try:
                 return await attempt(node)
             except grpc.aio.AioRpcError as error:
+                if bearer.renews(error):
+                    continue
                 if not until or (timeout is None and _was_cut_off(error, began)):
                     until = time.monotonic() + RETRY_TIMEOUT
                 pause = await self._retry(error, pause, until)

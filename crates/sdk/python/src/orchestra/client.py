@@ -32,6 +32,7 @@ from .sessions import Session as Session
 from .starter import rpc_error
 from .starts import Start, StartOptions, start_request
 from .stream import Printer, StreamItem
+from .tokens import Bearer
 from .trials import score_value
 from .values import from_json
 
@@ -54,6 +55,10 @@ class Client(Catalog):
     `urls` are gRPC URLs of nodes, also of a standby cluster. While one does not respond, the next is asked, for up to
     20 seconds. `token` is by default `$ORCHESTRA_TOKEN`, and `ca` the certificate in `$ORCHESTRA_CA`. Use the client as
     an async context manager, or call :meth:`close`. It works in any number of event loops and threads.
+
+    A `token` that expires is a function, which may be `async`, or the `Path` of a file, by default
+    `$ORCHESTRA_TOKEN_FILE`. It is asked for the first request, shortly before a JWT expires, and once after the cluster
+    has refused its token. Requests and streams then go on.
 
     With URLs of routers, `region` is where new sessions live, by default `$ORCHESTRA_REGION`. If neither is given,
     a session's `lock` or `key` decides, and one that has neither starts in the nearest region that takes requests.
@@ -238,9 +243,10 @@ class Client(Catalog):
 
         Without `large_values`, a value of more than a megabyte is not read, and is `None`.
         """
-        after_hash, missing = "", ""
+        after_hash, missing, bearer = "", "", Bearer(self._connector.tokens, is_stream=True)
         pause, until = PAUSE_MIN, time.monotonic() + RETRY_TIMEOUT
         while True:
+            await bearer.prepare()
             began, node = time.monotonic(), self._current
             stream = (await self._method(node, "StreamEvents"))(
                 message("StreamEventsRequest")(id=session, from_seq=after + 1, follow=True),
@@ -248,6 +254,7 @@ class Client(Catalog):
             )
             try:
                 async for event in stream:
+                    bearer.note_accepted()
                     is_reset = event.type == "reset"
                     data = {} if is_reset else await from_json(event.data_json)
                     if large_values and "value_url" in data:
@@ -274,8 +281,9 @@ class Client(Catalog):
                 if time.monotonic() - began > CONNECTED_AFTER:
                     # It was open, however long ago the last event was.
                     pause, until = PAUSE_MIN, time.monotonic() + RETRY_TIMEOUT
-                pause = await self._retry(error, pause, until)
-                self._leave(node)
+                if not bearer.renews(error):
+                    pause = await self._retry(error, pause, until)
+                    self._leave(node)
             finally:
                 stream.cancel()
 
@@ -286,13 +294,15 @@ class Client(Catalog):
         lost. Text is never doubled, but a `reset` discards some: :class:`StreamText` keeps track of that.
         """
         pause, until = PAUSE_MIN, time.monotonic() + RETRY_TIMEOUT
-        given = after
+        given, bearer = after, Bearer(self._connector.tokens, is_stream=True)
         while True:
+            await bearer.prepare()
             began, node = time.monotonic(), self._current
             method = await self._method(node, "StreamSession")
             items = method(message("StreamSessionRequest")(id=session, after=after), metadata=self._connector.metadata)
             try:
                 async for item in items:
+                    bearer.note_accepted()
                     after = item.id
                     fields = {field.name: value for field, value in item.ListFields() if field.name in _ITEM_FIELDS}
                     yield StreamItem(**fields)
@@ -310,8 +320,9 @@ class Client(Catalog):
             if time.monotonic() - began > CONNECTED_AFTER:
                 # It was open, however long ago the last item was.
                 pause, until = PAUSE_MIN, time.monotonic() + RETRY_TIMEOUT
-            pause = await self._retry(error, pause, until)
-            self._leave(node)
+            if not bearer.renews(error):
+                pause = await self._retry(error, pause, until)
+                self._leave(node)
 
     async def print_stream(
         self, session: str, *, kinds: Collection[str] = ("text", "reasoning", "output"), file: TextIO | None = None

@@ -15,6 +15,8 @@ import grpc
 import grpc.aio
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 
+from .tokens import Token, TokenSource
+
 # gRPC would restart its threads in every forked child, and they crash there now and then, even if the child has no use
 # for gRPC. It reads this when it opens its first channel.
 os.environ.setdefault("GRPC_ENABLE_FORK_SUPPORT", "0")
@@ -122,17 +124,21 @@ def message(name: str) -> Any:
 class Connector:
     """Opens connections with the settings that all nodes of a cluster share."""
 
-    def __init__(self, token: str | None, ca: bytes | None, region: str | None = "") -> None:
-        token = (token or os.environ.get("ORCHESTRA_TOKEN", "")).strip()
+    def __init__(self, token: Token | None, ca: bytes | None, region: str | None = "") -> None:
+        self.tokens = TokenSource(token)
         if ca is None and (path := os.environ.get("ORCHESTRA_CA")):
             with open(path, "rb") as file:
                 ca = file.read()
         self._ca = ca
-        self.metadata = [("authorization", f"Bearer {token}")] if token else []
         if region is None:
             region = os.environ.get("ORCHESTRA_REGION", "")
-        if region:
-            self.metadata.append(("orchestra-region", region))
+        self._region = [("orchestra-region", region)] if region else []
+
+    @property
+    def metadata(self) -> list[tuple[str, str]]:
+        """The headers of a call, with the token that was last got."""
+        token = self.tokens.current
+        return [("authorization", f"Bearer {token}"), *self._region] if token else self._region
 
     def open(self, url: str) -> grpc.aio.Channel:
         """Opens a channel to a node. Connects when it is used."""

@@ -14,6 +14,7 @@ import grpc
 import grpc.aio
 
 from . import wire
+from .connection import Connector
 from .nearest import header
 
 # A node takes no more unanswered requests on one stream.
@@ -40,13 +41,13 @@ def rpc_error(status: grpc.StatusCode, text: str, *trailers: tuple[str, str]) ->
 class Starter:
     """The stream of one channel. It is opened when it is needed."""
 
-    def __init__(self, channel: grpc.aio.Channel, metadata: list[tuple[str, str]]) -> None:
+    def __init__(self, channel: grpc.aio.Channel, connector: Connector) -> None:
         self._open = channel.stream_stream(
             "/orchestra.v1.SessionService/StartSessions",
             request_serializer=wire.StartSessionsRequest.SerializeToString,
             response_deserializer=wire.StartSessionsResponse.FromString,
         )
-        self._metadata = metadata
+        self._connector = connector
         self._loop = asyncio.get_running_loop()
         self._tags = itertools.count(1)
         self._unanswered: dict[int, asyncio.Future[wire.StartSessionResponse | None]] = {}
@@ -90,7 +91,7 @@ class Starter:
         error: BaseException | None = rpc_error(grpc.StatusCode.UNAVAILABLE, "the stream of starts was closed")
         stream = writing = None
         try:
-            stream = self._open(metadata=self._metadata)
+            stream = self._open(metadata=self._connector.metadata)
             if header("orchestra-batches", await stream.initial_metadata()):
                 writing = self._loop.create_task(self._write(stream))
                 while (response := await stream.read()) is not grpc.aio.EOF:

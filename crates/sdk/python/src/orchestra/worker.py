@@ -34,6 +34,7 @@ from .output import Output
 from .parts import Parts
 from .task import Resources, current
 from .task import Task as Task
+from .tokens import Bearer, Token
 from .tools import Tool, Toolbox
 from .values import from_json
 
@@ -69,6 +70,7 @@ class Worker:
 
     `urls` are gRPC URLs of nodes. One is enough: the worker learns the others. `capacity` is the number of tasks that
     it runs at the same time. `token` is by default `$ORCHESTRA_TOKEN`, and `ca` the certificate in `$ORCHESTRA_CA`.
+    A token that expires is a function or the path of a file, as for :class:`Client`. Tasks go on with the next one.
 
     With a `version`, such as a commit or a date, a session's tasks of a queue stay with the version that got the first
     of them. New sessions go to the version that was the last to connect for the first time.
@@ -85,7 +87,7 @@ class Worker:
         *urls: str,
         capacity: int = 8,
         name: str | None = None,
-        token: str | None = None,
+        token: Token | None = None,
         ca: bytes | None = None,
         concurrent_waits: bool = False,
         version: str | None = None,
@@ -98,6 +100,7 @@ class Worker:
         self.urls = self._given
         """The nodes that the worker knows."""
         self._connector = Connector(token, ca)
+        self._bearer = Bearer(self._connector.tokens)
         self._capacity = capacity
         self._concurrent_waits = concurrent_waits
         self._trials = trials
@@ -181,6 +184,7 @@ class Worker:
             _stoppable.add(self)
             processes.handle_signals(_stop_all)
         number, pause = random.randrange(len(self.urls)), _PAUSE_MIN
+        renewal = asyncio.create_task(self._connector.tokens.keep_fresh())
         try:
             while not self._finished.is_set():
                 began = time.monotonic()
@@ -191,6 +195,8 @@ class Worker:
                     pause = _PAUSE_MIN
                     continue
                 except grpc.aio.AioRpcError as error:
+                    if self._bearer.renews(error):
+                        continue
                     if error.code() in _REFUSED:
                         raise Error("refused", f"the cluster rejected the worker: {error.details()}") from None
                     self._log_lost(url, error.details() or error.code().name)
@@ -203,6 +209,7 @@ class Worker:
                 pause = min(pause * 2, _PAUSE_MAX)
             await self._parking.wait_closed()
         finally:
+            renewal.cancel()
             self._parking.drop_all()
             _stoppable.discard(self)
             if handle_signals and not _stoppable:
@@ -220,6 +227,10 @@ class Worker:
 
     async def _connection(self, url: str) -> None:
         """Runs one connection, until the node asks for its end or the work is done."""
+        try:
+            await self._bearer.prepare()
+        except Exception as error:
+            raise ConnectionError(f"cannot get a token: {type(error).__name__}: {error}") from error
         channel = self._connector.open(url)
         try:
             work = channel.stream_stream(
@@ -260,7 +271,9 @@ class Worker:
             "trials": self._trials,
             "version": self._version,
         }
-        await stream.write(wire.FromWorker(hello=hello).SerializeToString())
+        # A node that refuses the token may have ended the call already. Reading then raises its reason.
+        with contextlib.suppress(asyncio.InvalidStateError, grpc.aio.AioRpcError):
+            await stream.write(wire.FromWorker(hello=hello).SerializeToString())
         # Before Python 3.12, `wait_for` drops a cancellation that comes together with the result.
         reading = asyncio.ensure_future(stream.read())
         try:
@@ -275,6 +288,7 @@ class Worker:
             raise ConnectionError("a worker with a version needs release 0.5")
         _log.info("connected to %s", url)
         self._quiet_until.clear()
+        self._bearer.note_accepted()
         welcome: wire.Welcome = first.welcome
         self._learn(url, welcome.endpoints)
         # What was on its way to the last node may not have arrived.
