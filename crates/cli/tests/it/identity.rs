@@ -20,11 +20,11 @@ const ISSUER: &str = "https://id.example/";
 const PROXIED: &str = "[http]\ntrusted_proxies = ['127.0.0.1']\n";
 
 /// A node behind a router.
-struct Site {
+pub(crate) struct Site {
     temp: tempfile::TempDir,
     _processes: [NodeProcess; 2],
     /// The URLs for HTTP and gRPC, of the node and then of the router.
-    doors: [(String, String); 2],
+    pub(crate) doors: [(String, String); 2],
     http: reqwest::Client,
 }
 
@@ -72,7 +72,7 @@ impl Site {
     }
 
     /// Starts with an issuer that has these keys. `lines` belong to its table.
-    async fn with_issuer(keys: &[&Signer], lines: &str) -> Self {
+    pub(crate) async fn with_issuer(keys: &[&Signer], lines: &str) -> Self {
         let temp = tempfile::tempdir().unwrap();
         let (file, keys) = (temp.path().join("keys.json"), keys.iter().map(|key| key.jwk()));
         std::fs::write(&file, json!({"keys": keys.collect::<Vec<_>>()}).to_string()).unwrap();
@@ -85,13 +85,13 @@ impl Site {
         std::fs::read_to_string(self.temp.path().join("node/log")).unwrap()
     }
 
-    async fn get(&self, door: usize, path: &str, token: &str, client: &str) -> (u16, String) {
+    pub(crate) async fn get(&self, door: usize, path: &str, token: &str, client: &str) -> (u16, String) {
         let request = self.http.get(format!("{}{path}", self.doors[door].0)).bearer_auth(token);
         let response = request.header("x-forwarded-for", client).send().await.unwrap();
         (response.status().as_u16(), response.text().await.unwrap())
     }
 
-    async fn call(&self, door: usize, token: &str, client: &str) -> Result<(), tonic::Status> {
+    pub(crate) async fn call(&self, door: usize, token: &str, client: &str) -> Result<(), tonic::Status> {
         let mut calls = SessionServiceClient::connect(self.doors[door].1.clone()).await.unwrap();
         let mut request = with_token(ListSessionsRequest::default(), token);
         request.metadata_mut().insert("x-forwarded-for", client.parse().unwrap());
@@ -150,12 +150,12 @@ fn with_token<T>(message: T, token: &str) -> tonic::Request<T> {
     request
 }
 
-fn now() -> u64 {
+pub(crate) fn now() -> u64 {
     UNIX_EPOCH.elapsed().unwrap().as_secs()
 }
 
 /// Right claims with some changes. `null` removes a claim.
-fn claims(changes: &Value) -> Value {
+pub(crate) fn claims(changes: &Value) -> Value {
     let mut claims = json!({
         "iss": ISSUER, "aud": "orchestra", "sub": "ada", "tenant": "shop", "roles": ["tenant-admin"],
         "iat": now(), "exp": now() + 900,
@@ -177,7 +177,7 @@ fn wrong_tokens([ed, ec, rsa]: [&Signer; 3], elsewhere: &str) -> Vec<(&'static s
     vec![
         ("expired", changed(json!({"iat": now() - 600, "exp": now() - 60}))),
         ("not_yet_valid", changed(json!({"nbf": now() + 600}))),
-        ("lifetime", changed(json!({"exp": now() + 86_400}))),
+        ("lifetime", changed(json!({"exp": now() + 2 * 86_400}))),
         ("claims", changed(json!({"exp": null}))),
         ("claims", changed(json!({"tenant": null}))),
         ("claims", changed(json!({"sub": null}))),
@@ -199,7 +199,7 @@ fn wrong_tokens([ed, ec, rsa]: [&Signer; 3], elsewhere: &str) -> Vec<(&'static s
             ed.sign_with_header(&json!({"alg": "EdDSA", "kid": "ed", "crit": ["x"], "x": 1}), &right),
         ),
         ("malformed", "not.a.token".to_owned()),
-        ("too_large", changed(json!({"padding": "x".repeat(6_700)}))),
+        ("too_large", changed(json!({"padding": "x".repeat(25_000)}))),
         ("unknown_token", "a-static-token-that-nobody-has".to_owned()),
     ]
 }

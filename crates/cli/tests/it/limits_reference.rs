@@ -121,7 +121,7 @@ fn requests() -> Vec<Row> {
         row("requests for calls, exchanges or result files that a node reads at once; others wait", "8"),
         row(
             "URL; head of a request",
-            "65,534 bytes; 408 KiB and 100 headers, or 16 KiB with the URL over HTTP/2",
+            "65,534 bytes; 408 KiB and 100 headers, or 48 KiB with the URL over HTTP/2",
         ),
         row(
             "memory to decode one JSON text; values of more than 256 KiB are not decoded, except for a model",
@@ -305,7 +305,7 @@ fn access() -> Vec<Row> {
             count(machine::TOKENS_PER_TENANT_MAX),
         ),
         row("roles of a created token", count(api::tokens::ROLES_MAX)),
-        row("JWT", "8 KiB"),
+        row("JWT", "32 KiB"),
         row("JWTs whose signature a node remembers as checked", "16,384"),
         row("secrets that are redacted", "the 10,000 used last"),
         row("data keys that a node keeps while it cannot finish a rotation", "16"),
