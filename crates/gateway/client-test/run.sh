@@ -5,7 +5,7 @@ set -euo pipefail
 export BINARY
 BINARY=$(realpath "${BINARY:?the orchestra program}")
 cd "$(dirname "$0")/../../.."
-python=$(deploy/dev/python.sh clients openai==3.77.0 mcp==2.4.1)
+python=$(deploy/dev/python.sh clients openai==3.77.0 mcp==2.4.1 a2a-sdk==1.4.1)
 # Only the alpha of the suite knows revision 2026-07-28.
 NPM_PROGRAMS=$(deploy/dev/npm.sh clients-npm openai@7.83.0 @modelcontextprotocol/client@2.6.0 \
   @modelcontextprotocol/conformance@0.2.0-alpha.12 ai@7.1.30 @ai-sdk/openai@4.0.149 zod@4.7.4)
