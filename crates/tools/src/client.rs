@@ -7,13 +7,15 @@ use std::{
 };
 
 use reqwest::{
-    Url,
+    Response, Url,
     dns::{Addrs, Name, Resolve, Resolving},
+    header::{ACCEPT_ENCODING, HeaderValue, LOCATION},
 };
 
 use crate::{error::Error, guard::Guard};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const REDIRECTS_MAX: usize = 5;
 
 #[derive(Debug, Default)]
 pub(crate) struct Client {
@@ -37,6 +39,11 @@ impl Client {
                 .no_proxy()
                 // The target of a redirect has to be checked first.
                 .redirect(reqwest::redirect::Policy::none())
+                // Compression hides a body's length, changes its `ETag` and holds events back. What arrives
+                // compressed all the same is unpacked.
+                .default_headers(
+                    [(ACCEPT_ENCODING, HeaderValue::from_static("identity"))].into_iter().collect(),
+                )
                 .connect_timeout(CONNECT_TIMEOUT)
                 .user_agent(concat!("orchestra/", env!("CARGO_PKG_VERSION")))
                 .build()
@@ -44,6 +51,15 @@ impl Client {
         };
         self.inner.get_or_init(build).as_ref().map_err(|error| Error::permanent("http_unavailable", error))
     }
+}
+
+/// Where a response redirects to.
+pub(crate) fn redirect_target(response: &Response) -> Option<Url> {
+    let is_redirect = matches!(response.status().as_u16(), 301..=303 | 307 | 308);
+    let location = response.headers().get(LOCATION).filter(|_| is_redirect)?;
+    let target = response.url().join(str::from_utf8(location.as_bytes()).ok()?).ok()?;
+    // The client would send a user in the URL as a credential.
+    (target.username().is_empty() && target.password().is_none()).then_some(target)
 }
 
 /// The connection uses the very addresses that were checked, so a second answer of DNS cannot replace them.

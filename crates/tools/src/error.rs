@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use reqwest::Response;
+
 /// Why a call failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
@@ -31,6 +33,16 @@ impl Error {
 
     pub(crate) fn too_large(bytes_max: usize) -> Self {
         Self::permanent("output_too_large", format!("the response exceeds the limit of {bytes_max} bytes"))
+    }
+
+    /// The error of a response whose status is no success.
+    pub(crate) fn from_status(code: &'static str, response: &Response, message: String) -> Self {
+        Self {
+            code,
+            message,
+            is_transient: is_transient_status(response.status().as_u16()),
+            retry_after: providers::retry_after(response.headers()).unwrap_or_default(),
+        }
     }
 
     /// The error of a connection. A refusal of the guard, which the HTTP client has wrapped, keeps its code.

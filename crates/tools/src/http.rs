@@ -5,23 +5,20 @@ use bytes::Bytes;
 use headroom::Intake;
 use reqwest::{
     Method, Response, Url,
-    header::{ACCEPT, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, LOCATION},
+    header::{ACCEPT, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue},
 };
 use serde_json::{Map, Value, json};
 use workflow::HttpCall;
 
 use crate::{
+    access::Access,
     body::{self, ERROR_BYTES_MAX},
-    client::Client,
-    error::{Error, is_transient_status},
-    policy::Policy,
-    secrets::{Secrets, Spellings},
+    client::{REDIRECTS_MAX, redirect_target},
+    error::Error,
+    secrets::Spellings,
     url,
 };
 
-const REDIRECTS_MAX: usize = 5;
-/// How much of an error's body is quoted, in bytes.
-const QUOTED_BYTES_MAX: usize = 2 << 10;
 const UNAVAILABLE: &str = "http_unavailable";
 
 /// A request whose templates are rendered.
@@ -89,7 +86,7 @@ impl Hop {
     /// Sends the request until a response is no redirect. Returns that if it completes the step.
     pub(crate) async fn send(
         mut self,
-        (policy, client, secrets): (&Policy, &Client, &Secrets),
+        Access { policy, client, secrets }: &Access,
         tenant: &str,
         call: &HttpCall,
     ) -> Result<Response, Error> {
@@ -115,7 +112,7 @@ impl Hop {
             if response.status().is_success() || call.accept.contains(&status) {
                 return Ok(response);
             }
-            let Some(target) = self.redirect_target(&response) else {
+            let Some(target) = redirect_target(&response) else {
                 return Err(self.failure(response, &secrets.spellings()).await);
             };
             let permitted = policy.permit_url(tenant, &target);
@@ -125,40 +122,29 @@ impl Hop {
                 credential = None;
                 let is_kept =
                     |name: &HeaderName| name == ACCEPT || name == CONTENT_TYPE || name == "idempotency-key";
-                let kept = self.headers.iter().filter(|(name, _)| is_kept(name));
-                self.headers = kept.map(|(name, value)| (name.clone(), value.clone())).collect();
+                self.keep_headers(is_kept);
             }
             if (status == 303 && self.method != Method::HEAD) || (status < 303 && self.method == Method::POST)
             {
                 (self.method, self.body) = (Method::GET, None);
-                self.headers.remove(CONTENT_TYPE);
+                self.keep_headers(|name| !name.as_str().starts_with("content-") && name != "digest");
             }
             self.url = target;
         }
         Err(Error::permanent("http_status", format!("more than {REDIRECTS_MAX} redirects")))
     }
 
-    fn redirect_target(&self, response: &Response) -> Option<Url> {
-        let is_redirect = matches!(response.status().as_u16(), 301..=303 | 307 | 308);
-        let location = response.headers().get(LOCATION).filter(|_| is_redirect)?;
-        let target = self.url.join(location.to_str().ok()?).ok()?;
-        // The client would send a user in the URL as a credential.
-        (target.username().is_empty() && target.password().is_none()).then_some(target)
+    fn keep_headers(&mut self, is_kept: impl Fn(&HeaderName) -> bool) {
+        let kept = self.headers.iter().filter(|(name, _)| is_kept(name));
+        self.headers = kept.map(|(name, value)| (name.clone(), value.clone())).collect();
     }
 
     async fn failure(&self, mut response: Response, secrets: &Spellings) -> Error {
         // The status is the error, whether or not its body arrives.
-        let mut body = body::beginning(&mut response, ERROR_BYTES_MAX).await;
-        secrets.redact_bytes(&mut body);
-        body.truncate(QUOTED_BYTES_MAX);
-        let (status, origin) = (response.status(), self.url.origin().ascii_serialization());
-        let (path, body) = (self.url.path(), String::from_utf8_lossy(&body));
-        Error {
-            code: "http_status",
-            message: format!("{status} from {} {origin}{path}: {}", self.method, body.trim()),
-            is_transient: is_transient_status(status.as_u16()),
-            retry_after: providers::retry_after(response.headers()).unwrap_or_default(),
-        }
+        let body = body::beginning(&mut response, ERROR_BYTES_MAX).await;
+        let (url, body) = (url::without_query(&self.url), body::quote(&response, body, secrets));
+        let message = format!("{} from {} {url}: {body}", response.status(), self.method);
+        Error::from_status("http_status", &response, message)
     }
 }
 
@@ -178,12 +164,13 @@ impl Received {
         intake: &Intake,
         bytes_max: usize,
     ) -> Result<Self, Error> {
-        let body = body::read(&mut response, intake, bytes_max).await;
-        let body = body.map_err(|error| Error::from_transport(UNAVAILABLE, &error))?;
-        let (body, media_type) =
-            (body.ok_or_else(|| Error::too_large(bytes_max))?, body::media_type(&response));
+        let mut body = body::read(&mut response, Some(intake), bytes_max, UNAVAILABLE).await?;
+        let media_type = body::media_type(&response);
+        if is_text(&media_type) && !body::is_utf8(&response, &body) {
+            body = into_utf8(&response, body.into(), intake, bytes_max).await?;
+        }
         if format_of(&media_type) == "json" {
-            body::expect_json(intake, &body).await?;
+            body::expect_json(Some(intake), &body).await?;
         }
         let header = |name: &str| {
             let values = response.headers().get_all(name).iter();
@@ -208,21 +195,44 @@ fn format_of(media_type: &str) -> &str {
     media_type.rsplit(['/', '+']).next().unwrap_or_default()
 }
 
+fn is_text(media_type: &str) -> bool {
+    let formats = ["", "json", "xml", "yaml", "javascript", "x-ndjson", "x-www-form-urlencoded"];
+    media_type.starts_with("text/") || formats.contains(&format_of(media_type))
+}
+
+/// A text in UTF-8, or as it is if it is invalid in its charset.
+async fn into_utf8(
+    response: &Response,
+    text: Bytes,
+    intake: &Intake,
+    bytes_max: usize,
+) -> Result<Vec<u8>, Error> {
+    // A byte may become three. The copies that are counted for this size have room for those and the original.
+    intake.expect(text.len().saturating_mul(2), 0).await;
+    let decoded = body::decode(response, text.clone());
+    if decoded.contains(char::REPLACEMENT_CHARACTER) {
+        return Ok(text.into());
+    }
+    if decoded.len() > bytes_max {
+        return Err(Error::too_large(bytes_max));
+    }
+    intake.expect(decoded.len(), 0).await;
+    Ok(decoded.into_bytes())
+}
+
 /// A body as JSON if it is that, or else as text if it is that, or else as a file.
 fn body_value(media_type: &str, mut body: Vec<u8>, secrets: &Spellings) -> Value {
     if body.is_empty() {
         return Value::Null;
     }
-    let format = format_of(media_type);
-    if format == "json" {
+    if format_of(media_type) == "json" {
         // Some servers send a byte order mark, which is no part of JSON.
         let json = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body.as_slice());
         if let Ok(value) = workflow::json::parse(json) {
             return value;
         }
     }
-    let text_formats = ["", "json", "xml", "yaml", "javascript", "x-ndjson", "x-www-form-urlencoded"];
-    if media_type.starts_with("text/") || text_formats.contains(&format) {
+    if is_text(media_type) {
         match String::from_utf8(body) {
             Ok(text) => return Value::String(text),
             Err(error) => body = error.into_bytes(),

@@ -1,11 +1,13 @@
 //! HTTP requests and MCP calls of workflows, and the allow-lists of tenants.
 //!
 //! - **Invariant:** a request goes only to a host that the [`Policy`] allows, at an address that passes the [`Guard`].
-//! - **Invariant:** no output and no error contains a configured secret.
+//!   The authorization server that an MCP server names needs only the latter.
+//! - **Invariant:** no output and no error contains a configured secret or an access token.
 //! - **Invariant:** a large response is read only as fast as there is memory for it, and its time limit stands still
 //!   meanwhile.
 //! - **Not here:** templates, retries, starting processes.
 
+mod access;
 mod body;
 mod client;
 mod error;
@@ -21,7 +23,8 @@ mod url;
 pub use error::Error;
 pub use guard::Guard;
 pub use hosts::HostPattern;
-pub use http::{Body, HttpRequest};
-pub use policy::{AllowList, McpServer, Policy};
+pub use policy::{AllowList, McpServer, OAuthClient, Policy};
 pub use secrets::Credential;
 pub use tools::{CallTotals, Caller, Tools};
+
+pub use self::http::{Body, HttpRequest};

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use providers::Secret;
 use reqwest::Url;
 use workflow::Use;
 
@@ -40,6 +41,23 @@ pub struct McpServer {
     pub url: Url,
     /// The name of the secret that it expects.
     pub secret: Option<String>,
+    /// The client that gets its access tokens, if it expects those instead.
+    pub oauth: Option<OAuthClient>,
+}
+
+/// A client that an authorization server knows, for the grant `client_credentials`.
+#[derive(Debug, Clone)]
+pub struct OAuthClient {
+    /// Its id.
+    pub id: String,
+    /// Where its secret is.
+    pub secret: Secret,
+    /// The scopes that it asks for; `None` for those that the MCP server names.
+    pub scopes: Option<Vec<String>>,
+    /// Where it gets tokens; `None` to ask the MCP server.
+    pub token_url: Option<Url>,
+    /// What its tokens are for; `None` for the MCP server. An empty one is not sent.
+    pub resource: Option<String>,
 }
 
 impl Policy {
@@ -129,7 +147,6 @@ fn denial(tenant: &str, what: &str, setting: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use providers::Secret;
     use reqwest::header::AUTHORIZATION;
 
     use super::*;
@@ -149,7 +166,8 @@ mod tests {
             hosts: vec!["a.example".parse().unwrap()],
             tenants: vec!["acme".into()],
         };
-        let server = |secret| McpServer { url: "https://a.example/mcp".parse().unwrap(), secret };
+        let server =
+            |secret| McpServer { url: "https://a.example/mcp".parse().unwrap(), secret, oauth: None };
         let policy = Policy {
             default: AllowList::default(),
             tenants: [("acme".into(), list.clone()), ("beta".into(), list)].into(),

@@ -48,9 +48,17 @@ impl Secrets {
         name: &str,
         credential: &Credential,
     ) -> Result<(HeaderName, HeaderValue), Error> {
-        let unavailable =
-            |reason: &str| Error::transient("secret_unavailable", format!("tools.secrets.{name}: {reason}"));
-        let value = credential.secret.value().map_err(|cause| match unavailable(&cause.message) {
+        let setting = format!("tools.secrets.{name}");
+        let value = self.read(&setting, &credential.secret)?;
+        let header = sensitive_header(&format!("{}{value}", credential.prefix));
+        let header =
+            header.ok_or_else(|| unavailable(&setting, "a header cannot contain control characters"))?;
+        Ok((credential.header.clone(), header))
+    }
+
+    /// The current value of the secret that a setting names.
+    pub(crate) fn read(&self, setting: &str, secret: &Secret) -> Result<String, Error> {
+        let value = secret.value().map_err(|cause| match unavailable(setting, &cause.message) {
             error if cause.is_unavailable => {
                 Error { code: SECRET_STORE_UNAVAILABLE, retry_after: SECRET_STORE_PAUSE, ..error }
             }
@@ -59,24 +67,23 @@ impl Secrets {
         // A server does not see the spaces around it, and would echo it without them.
         let value = value.trim();
         if value.len() < SECRET_BYTES_MIN {
-            return Err(unavailable(&format!("the secret must have at least {SECRET_BYTES_MIN} bytes")));
+            return Err(unavailable(
+                setting,
+                &format!("the secret must have at least {SECRET_BYTES_MIN} bytes"),
+            ));
         }
         self.learn(value);
-        let header = HeaderValue::from_str(&format!("{}{value}", credential.prefix));
-        let mut header = header.map_err(|_| unavailable("a header cannot contain control characters"))?;
-        header.set_sensitive(true);
-        Ok((credential.header.clone(), header))
+        Ok(value.to_owned())
     }
 
-    fn learn(&self, value: &str) {
+    /// Removes a value from all that comes back from now on, unless it is too short for that.
+    pub(crate) fn learn(&self, value: &str) {
+        if value.len() < SECRET_BYTES_MIN {
+            return;
+        }
         self.redactor.learn(value);
-        let in_json = Value::from(value).to_string();
-        let in_json = &in_json[1..in_json.len() - 1];
-        let base64 = STANDARD_NO_PAD.encode(value);
         let mut known = self.spellings.lock();
-        for spelling in
-            [value.to_owned(), in_json.to_owned(), in_json.replace('/', "\\/"), encode(value), base64]
-        {
+        for spelling in spellings_of(value) {
             if !known.0.contains(&spelling) {
                 let all = Arc::make_mut(&mut known.0);
                 all.push(spelling);
@@ -86,9 +93,33 @@ impl Secrets {
         }
     }
 
+    /// Stops looking for a token that was replaced long ago. Each one slows all outputs down.
+    pub(crate) fn forget(&self, value: &str) {
+        let spellings = spellings_of(value);
+        Arc::make_mut(&mut self.spellings.lock().0).retain(|spelling| !spellings.contains(spelling));
+    }
+
     pub(crate) fn spellings(&self) -> Spellings {
         self.spellings.lock().clone()
     }
+}
+
+/// The value of a header that no log shows; `None` if it has control characters.
+pub(crate) fn sensitive_header(value: &str) -> Option<HeaderValue> {
+    let mut header = HeaderValue::from_str(value).ok()?;
+    header.set_sensitive(true);
+    Some(header)
+}
+
+fn unavailable(setting: &str, reason: &str) -> Error {
+    Error::transient("secret_unavailable", format!("{setting}: {reason}"))
+}
+
+fn spellings_of(value: &str) -> [String; 5] {
+    let in_json = Value::from(value).to_string();
+    let in_json = &in_json[1..in_json.len() - 1];
+    let base64 = STANDARD_NO_PAD.encode(value);
+    [value.to_owned(), in_json.to_owned(), in_json.replace('/', "\\/"), encode(value), base64]
 }
 
 /// All secrets that were read so far.

@@ -11,27 +11,27 @@ use tokio::time::Instant;
 use workflow::Use;
 
 use crate::{
+    access::Access,
     client::Client,
     error::Error,
     guard::Guard,
     http::{Hop, HttpRequest, Received},
     mcp::{
-        self,
-        pool::{Endpoint, Lease, Pool},
+        self, oauth,
+        output::{self, Audience},
+        pool::Pool,
     },
     policy::Policy,
     secrets::{Secrets, Spellings},
 };
 
-/// Time limit for the list of a server's tools.
-const LIST_TIMEOUT: Duration = Duration::from_secs(30);
+/// Longest time limit for the list of a server's tools.
+const LIST_TIMEOUT_MAX: Duration = Duration::from_secs(30);
 
 /// Makes the calls of a node. The default allows none.
 #[derive(Default)]
 pub struct Tools {
-    policy: Policy,
-    client: Client,
-    secrets: Secrets,
+    access: Arc<Access>,
     servers: Pool,
     totals: Mutex<BTreeMap<[&'static str; 2], CallTotals>>,
 }
@@ -66,20 +66,25 @@ impl Tools {
     /// A secret is missing or unusable.
     pub fn new(policy: Policy, guard: Guard, redactor: Redactor) -> Result<Self, Error> {
         let secrets = Secrets::new(redactor);
-        for (name, credential) in &policy.secrets {
-            match secrets.header(name, credential) {
-                // Only the steps that need the secret wait for its store.
-                Err(error) if error.code != providers::SECRET_STORE_UNAVAILABLE => return Err(error),
-                _ => {}
-            }
+        let headers = policy.secrets.iter().map(|(name, credential)| secrets.header(name, credential).err());
+        let clients = policy
+            .servers
+            .iter()
+            .map(|(name, server)| oauth::client_secret(&secrets, name, server.oauth.as_ref()?).err());
+        // Only the steps that need a secret wait for its store.
+        let error =
+            headers.chain(clients).flatten().find(|error| error.code != providers::SECRET_STORE_UNAVAILABLE);
+        if let Some(error) = error {
+            return Err(error);
         }
-        Ok(Self { policy, client: Client::new(guard), secrets, ..Self::default() })
+        let access = Arc::new(Access { policy, client: Client::new(guard), secrets });
+        Ok(Self { access, ..Self::default() })
     }
 
     /// The allow-lists.
     #[must_use]
     pub fn policy(&self) -> &Policy {
-        &self.policy
+        &self.access.policy
     }
 
     /// Checks, when a step runs, that its tenant may use a queue or a workflow. Calls check for themselves.
@@ -94,7 +99,7 @@ impl Tools {
             Use::Origin(_) | Use::Secret { .. } => "http",
             Use::McpTool { .. } => "mcp",
         };
-        let permitted = self.policy.permit(tenant, used).map_err(Error::policy_violation);
+        let permitted = self.access.policy.permit(tenant, used).map_err(Error::policy_violation);
         permitted.inspect_err(|error| self.count([kind, error.code], Duration::ZERO))
     }
 
@@ -118,10 +123,9 @@ impl Tools {
         let call = async {
             let call = request.call;
             let hop = Hop::first(request, &caller.idempotency_key)?;
-            let response =
-                hop.send((&self.policy, &self.client, &self.secrets), &caller.tenant, call).await?;
+            let response = hop.send(&self.access, &caller.tenant, call).await?;
             let received = Received::read(response, call, intake, caller.bytes_max).await?;
-            self.encode(intake, caller.bytes_max, move |secrets| received.into_output(secrets)).await
+            self.encode(intake, caller.bytes_max, move |secrets| Ok(received.into_output(secrets))).await
         };
         self.run("http", limited(caller.timeout, Some(intake), Box::pin(call))).await
     }
@@ -139,17 +143,45 @@ impl Tools {
         tool: &str,
         arguments: Value,
     ) -> Result<Bytes, Error> {
+        self.call_mcp(caller, intake, (server, tool), arguments, Audience::Workflow).await
+    }
+
+    /// Like [`Self::mcp`], for an output that only a model reads. Its texts stay parts of their own, in their order.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`Self::mcp`].
+    pub async fn mcp_for_model(
+        &self,
+        caller: &Caller,
+        intake: &Arc<Intake>,
+        server: &str,
+        tool: &str,
+        arguments: Value,
+    ) -> Result<Bytes, Error> {
+        self.call_mcp(caller, intake, (server, tool), arguments, Audience::Model).await
+    }
+
+    async fn call_mcp(
+        &self,
+        caller: &Caller,
+        intake: &Arc<Intake>,
+        (server, tool): (&str, &str),
+        arguments: Value,
+        audience: Audience,
+    ) -> Result<Bytes, Error> {
         let call = async {
-            let lease = self.connect(caller, server, tool).await?;
-            let (key, ticket) = (&caller.idempotency_key, self.servers.tickets.issue(intake));
-            let result = lease.connection.call_with_ticket(tool, arguments, key, Some(ticket.number)).await;
-            let output = lease.finish(result).await?;
-            self.encode(intake, caller.bytes_max, move |_| output).await
+            let connection = self.servers.connect(&self.access, &caller.tenant, server, tool).await?;
+            let (key, ticket) =
+                (&caller.idempotency_key, self.servers.tickets.issue(intake, caller.bytes_max));
+            let result = connection.call_with_ticket(tool, arguments, key, Some(ticket.number)).await?;
+            self.encode(intake, caller.bytes_max, move |_| output::from_result(result, audience)).await
         };
         self.run("mcp", limited(caller.timeout, Some(&**intake), Box::pin(call))).await
     }
 
-    /// The description of an MCP server's tool, and the schema of its arguments.
+    /// The description of an MCP server's tool, and the schema of its arguments. It waits for them within the
+    /// caller's time limit, and for at most 30 seconds.
     ///
     /// # Errors
     ///
@@ -161,27 +193,18 @@ impl Tools {
         tool: &str,
     ) -> Result<(String, Value), Error> {
         let call = async {
-            let lease = self.connect(caller, server, tool).await?;
-            let result = lease.connection.list().await;
-            let list: Arc<Value> = lease.finish(result).await?;
+            let connection = self.servers.connect(&self.access, &caller.tenant, server, tool).await?;
+            let list = connection.list_with(tool).await?;
             mcp::describe(&list, tool)
         };
+        let timeout =
+            if caller.timeout.is_zero() { LIST_TIMEOUT_MAX } else { caller.timeout.min(LIST_TIMEOUT_MAX) };
         let (mut description, mut schema) =
-            self.run("mcp_list", limited(LIST_TIMEOUT, None, Box::pin(call))).await?;
-        let secrets = self.secrets.spellings();
+            self.run("mcp_list", limited(timeout, None, Box::pin(call))).await?;
+        let secrets = self.access.secrets.spellings();
         secrets.redact_text(&mut description);
         secrets.redact_value(&mut schema);
         Ok((description, schema))
-    }
-
-    async fn connect(&self, caller: &Caller, name: &str, tool: &str) -> Result<Lease, Error> {
-        let server = self.policy.server(&caller.tenant, name, tool).map_err(Error::policy_violation)?;
-        let secret = server.secret.as_ref().and_then(|name| self.policy.secrets.get_key_value(name));
-        let credential =
-            secret.map(|(name, credential)| self.secrets.header(name, credential)).transpose()?;
-        let client = self.client.for_url(&server.url)?;
-        let endpoint = Endpoint { client, url: &server.url, credential, bytes_max: caller.bytes_max };
-        self.servers.connect(&caller.tenant, name, endpoint).await
     }
 
     /// Builds an output and writes it without secrets. It may have megabytes, so another thread does that.
@@ -189,11 +212,11 @@ impl Tools {
         &self,
         intake: &Intake,
         bytes_max: usize,
-        output: impl FnOnce(&Spellings) -> Value + Send + 'static,
+        output: impl FnOnce(&Spellings) -> Result<Value, Error> + Send + 'static,
     ) -> Result<Bytes, Error> {
-        let secrets = self.secrets.spellings();
+        let secrets = self.access.secrets.spellings();
         let encoded = tokio::task::spawn_blocking(move || {
-            let mut output = output(&secrets);
+            let mut output = output(&secrets)?;
             secrets.redact_value(&mut output);
             let json = output.to_string();
             if json.len() > bytes_max { Err(Error::too_large(bytes_max)) } else { Ok(Bytes::from(json)) }
@@ -213,7 +236,7 @@ impl Tools {
         let result = call.await;
         self.count([kind, result.as_ref().map_or_else(|error| error.code, |_| "ok")], began.elapsed());
         result.map_err(|mut error| {
-            self.secrets.spellings().redact_text(&mut error.message);
+            self.access.secrets.spellings().redact_text(&mut error.message);
             error
         })
     }

@@ -14,6 +14,11 @@ pub(crate) fn encode(text: &str) -> String {
     utf8_percent_encode(text, RESERVED).to_string()
 }
 
+/// A URL without its query, which may be confidential.
+pub(crate) fn without_query(url: &Url) -> String {
+    format!("{}{}", url.origin().ascii_serialization(), url.path())
+}
+
 /// The URL with these values, and with further fields in its query.
 pub(crate) fn expand(
     template: &UrlTemplate,

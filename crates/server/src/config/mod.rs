@@ -56,7 +56,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::{
     mesh::{Mesh, MeshRegion},
-    tools::{AllowList, McpServer, ToolSecret, Tools},
+    tools::{AllowList, McpOAuth, McpServer, ToolSecret, Tools},
 };
 pub use access_roles::AccessRole;
 pub use archive::Archive;
@@ -394,8 +394,10 @@ impl Config {
         let audit = redacted.audit.iter_mut().filter_map(|audit| audit.https.as_mut());
         let backup = backup.chain(audit.map(|https| &mut https.url));
         let redis = redacted.redis.iter_mut().filter_map(|redis| redis.url.as_mut());
-        let log =
-            redacted.log.url.iter_mut().chain(redacted.tools.mcp.values_mut().map(|server| &mut server.url));
+        let mcp = redacted.tools.mcp.values_mut().flat_map(|McpServer { url, oauth, .. }| {
+            oauth.iter_mut().filter_map(|oauth| oauth.token_url.as_mut()).chain([url])
+        });
+        let log = redacted.log.url.iter_mut().chain(mcp);
         for url in
             providers.chain(webhook).chain(heartbeat).chain(traces).chain(backup).chain(redis).chain(log)
         {

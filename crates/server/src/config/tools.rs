@@ -75,11 +75,37 @@ pub struct ToolSecret {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct McpServer {
-    /// URL of its endpoint. Redirects are not followed.
+    /// URL of its endpoint. Up to five redirects are followed; to another origin only if the tenant's `hosts` allow
+    /// it, and without credentials.
     pub url: String,
     /// Name of the entry of `[tools.secrets]` that it expects.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub secret: Option<String>,
+    /// The OAuth client whose access tokens it expects, instead of a `secret`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub oauth: Option<McpOAuth>,
+}
+
+/// A client for OAuth's grant `client_credentials`. All tenants that may use the server share it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+pub struct McpOAuth {
+    /// Its id at the authorization server.
+    pub client_id: String,
+    /// Environment variable with its secret, which has at least 8 bytes.
+    pub client_secret_env: String,
+    /// Scopes to ask for. Default: those that the MCP server names, or none with `token_url`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub scopes: Option<Vec<String>>,
+    /// Token endpoint, which receives the secret. Default: that of the authorization server in the MCP server's
+    /// metadata.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub token_url: Option<String>,
+    /// The parameter `resource` of a request for a token; an empty one is left out. Default: the `resource` in the MCP
+    /// server's metadata, or else its URL.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub resource: Option<String>,
 }
 
 impl Tools {
@@ -192,11 +218,16 @@ impl ToolSecret {
 
 impl McpServer {
     fn checked(&self, policy: &Policy) -> Result<tools::McpServer, String> {
-        let url = Url::parse(&self.url).map_err(|error| format!("url: {error}"))?;
-        if !matches!(url.scheme(), "http" | "https") || !url.username().is_empty() || url.password().is_some()
-        {
-            return Err("url: expected http:// or https://, and a `secret` instead of a user".to_owned());
+        let url = web_url(&self.url).map_err(|error| format!("url: {error}"))?;
+        if self.secret.is_some() && self.oauth.is_some() {
+            return Err("oauth: expected either `secret` or `oauth`".to_owned());
         }
+        let oauth = self
+            .oauth
+            .as_ref()
+            .map(McpOAuth::client)
+            .transpose()
+            .map_err(|error| format!("oauth.{error}"))?;
         if let Some(name) = &self.secret {
             let secret = policy
                 .secrets
@@ -209,8 +240,34 @@ impl McpServer {
                 ));
             }
         }
-        Ok(tools::McpServer { url, secret: self.secret.clone() })
+        Ok(tools::McpServer { url, secret: self.secret.clone(), oauth })
     }
+}
+
+impl McpOAuth {
+    fn client(&self) -> Result<tools::OAuthClient, String> {
+        if self.client_id.is_empty() {
+            return Err(
+                "client_id: expected the id that the authorization server has given the client".to_owned()
+            );
+        }
+        let token_url = self.token_url.as_deref().map(web_url).transpose();
+        Ok(tools::OAuthClient {
+            id: self.client_id.clone(),
+            secret: Secret::from_env(&self.client_secret_env),
+            scopes: self.scopes.clone(),
+            token_url: token_url.map_err(|error| format!("token_url: {error}"))?,
+            resource: self.resource.clone(),
+        })
+    }
+}
+
+fn web_url(text: &str) -> Result<Url, String> {
+    let url = Url::parse(text).map_err(|error| error.to_string())?;
+    if !matches!(url.scheme(), "http" | "https") || !url.username().is_empty() || url.password().is_some() {
+        return Err("expected http:// or https://, and `secret` or `oauth` instead of a user".to_owned());
+    }
+    Ok(url)
 }
 
 fn hosts(patterns: &[String]) -> Result<Vec<HostPattern>, String> {
@@ -227,7 +284,9 @@ mod tests {
 [tools.allow]\nhosts = ['*.example.com']\nmcp = ['wiki/search']
 [tools.tenants.default]\nqueues = ['mail-*']
 [tools.secrets.wiki]\nvalue_env = 'WIKI_KEY'\nhosts = ['wiki.internal']\ntenants = ['default']
-[tools.mcp.wiki]\nurl = 'https://wiki.internal/mcp?key=canary'\nsecret = 'wiki'\n";
+[tools.mcp.wiki]\nurl = 'https://wiki.internal/mcp?key=canary'\nsecret = 'wiki'
+[tools.mcp.crm]\nurl = 'https://crm.example/mcp'
+oauth = {client_id = 'node', client_secret_env = 'CRM_KEY', token_url = 'https://id.example/token?k=canary'}\n";
 
     #[test]
     fn mistakes_in_the_settings_of_tools_are_named() {
@@ -240,6 +299,9 @@ mod tests {
             ("['default']", "[]", "tools.secrets.wiki.tenants: expected at least one"),
             ("https://wiki", "https://user@wiki", "tools.mcp.wiki.url: expected"),
             ("https://wiki", "http://wiki", "tools.secrets.wiki.hosts lacks http://wiki.internal"),
+            ("oauth =", "secret = 'wiki'\noauth =", "tools.mcp.crm.oauth: expected either"),
+            ("'node'", "''", "tools.mcp.crm.oauth.client_id: expected"),
+            ("https://id", "ftp://id", "tools.mcp.crm.oauth.token_url: expected http"),
         ] {
             let error = Config::parse(&VALID.replace(from, to)).unwrap().check().unwrap_err().to_string();
             assert!(error.contains(expected), "{error}");

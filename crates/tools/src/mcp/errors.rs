@@ -1,6 +1,5 @@
 //! The errors of the MCP library as failures of steps.
 
-use reqwest::header::{HeaderMap, HeaderValue, RETRY_AFTER};
 use rmcp::{
     ErrorData, ServiceError,
     model::ErrorCode,
@@ -8,17 +7,21 @@ use rmcp::{
     transport::{DynamicTransportError, streamable_http_client::StreamableHttpError},
 };
 
-use crate::error::{Error, is_transient_status};
+use crate::error::Error;
 
 /// The code of failures that say nothing about the call, but about the server or the way to it.
 pub(super) const UNAVAILABLE: &str = "mcp_unavailable";
-const REFUSED: &str = "mcp_error";
+pub(super) const REFUSED: &str = "mcp_error";
 /// The code with which our own transport ends a call whose response it does not read any further.
 pub(super) const TOO_LARGE: ErrorCode = ErrorCode(-31_413);
 
 pub(super) fn from_handshake(error: &ClientInitializeError) -> Error {
     match error {
-        ClientInitializeError::LegacyFallbackFailed { fallback, .. } => from_handshake(fallback),
+        ClientInitializeError::LegacyFallbackFailed { discover, fallback } => {
+            // A server of the newest protocol refuses the handshake, even if it has only failed for a moment.
+            let error = from_handshake(fallback);
+            Error { is_transient: error.is_transient || from_handshake(discover).is_transient, ..error }
+        }
         ClientInitializeError::TransportError { error, .. } => from_transport(error),
         ClientInitializeError::JsonRpcError(error) => from_response(error),
         ClientInitializeError::NoCompatibleProtocolVersion { .. } => {
@@ -49,34 +52,8 @@ fn from_response(error: &ErrorData) -> Error {
 }
 
 fn from_transport(error: &DynamicTransportError) -> Error {
-    let message = format!("the MCP server: {}", error.error);
-    match error.error.downcast_ref::<StreamableHttpError<reqwest::Error>>() {
-        Some(StreamableHttpError::Client(error)) => Error::from_transport(UNAVAILABLE, error),
-        Some(StreamableHttpError::ResponseBodyTooLarge { max_size, .. }) => Error::too_large(*max_size),
-        Some(StreamableHttpError::HttpStatus(error)) => {
-            let pause = error.retry_after.as_deref().and_then(|pause| HeaderValue::from_str(pause).ok());
-            let headers: HeaderMap = pause.map(|pause| (RETRY_AFTER, pause)).into_iter().collect();
-            Error {
-                code: UNAVAILABLE,
-                message,
-                is_transient: is_transient_status(error.status),
-                retry_after: providers::retry_after(&headers).unwrap_or_default(),
-            }
-        }
-        Some(
-            StreamableHttpError::AuthRequired(_)
-            | StreamableHttpError::InsufficientScope(_)
-            | StreamableHttpError::UnexpectedContentType(_),
-        ) => Error::permanent(REFUSED, message),
-        // The library has no other place for the remaining statuses than this text.
-        Some(StreamableHttpError::UnexpectedServerResponse(text)) => {
-            let status = text.strip_prefix("HTTP ").and_then(|rest| rest.get(..3)?.parse().ok());
-            if status.is_none_or(is_transient_status) {
-                Error::transient(UNAVAILABLE, message)
-            } else {
-                Error::permanent(REFUSED, message)
-            }
-        }
-        _ => Error::transient(UNAVAILABLE, message),
+    match error.error.downcast_ref::<StreamableHttpError<Error>>() {
+        Some(StreamableHttpError::Client(error)) => error.clone(),
+        _ => Error::transient(UNAVAILABLE, format!("the MCP server: {}", error.error)),
     }
 }

@@ -1,42 +1,87 @@
 //! A client of MCP servers, over streamable HTTP or over the pipes of a process that the caller has started.
 
 mod errors;
-mod output;
+mod list;
+pub(crate) mod oauth;
+pub(crate) mod output;
 pub(crate) mod pool;
+mod reader;
+mod route;
+mod tickets;
 mod transport;
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use rmcp::{
-    ClientCacheConfig, ClientLifecycleMode, RoleClient,
+    ClientCacheConfig, ClientHandler, ClientLifecycleMode, RoleClient,
     model::{
         CallToolRequestParams, ClientCapabilities, ClientConfig, Implementation, ProtocolVersion,
         RequestMetaObject,
     },
-    service::RunningService,
+    service::{NotificationContext, RunningService},
     transport::{IntoTransport, async_rw::AsyncRwTransport},
 };
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     sync::Mutex,
     time::Instant,
 };
 
+pub use self::list::describe;
+use self::{
+    errors::{REFUSED, UNAVAILABLE},
+    output::Audience,
+};
 use crate::error::Error;
 
 /// For how long a list of tools is used before it is requested again.
 const LIST_AGE_MAX: Duration = Duration::from_secs(30);
-const LIST_PAGES_MAX: usize = 100;
-/// Maximum number of names that an error lists.
-const LISTED_MAX: usize = 20;
 /// The field of a call's `_meta` that stays the same if the call is repeated.
 const IDEMPOTENCY_KEY: &str = "orchestra/idempotency-key";
 
 /// A connection to a server. It ends when it is dropped.
 pub struct Connection {
-    service: RunningService<RoleClient, ClientConfig>,
+    service: RunningService<RoleClient, Handler>,
+    /// The last list, and when it was requested.
     list: Mutex<Option<(Instant, Arc<Value>)>>,
+    /// Whether further requests had better use a new connection. The server may have been replaced by one that does
+    /// not know the session, or that speaks another version.
+    is_lost: AtomicBool,
+}
+
+/// Receives what a server sends unasked.
+#[derive(Default)]
+struct Handler {
+    has_list_changed: AtomicBool,
+}
+
+impl ClientHandler for Handler {
+    fn get_info(&self) -> ClientConfig {
+        let client = Implementation::new("orchestra", env!("CARGO_PKG_VERSION"));
+        ClientConfig::new(ClientCapabilities::default(), client)
+    }
+
+    async fn on_tool_list_changed(&self, _: NotificationContext<RoleClient>) {
+        self.has_list_changed.store(true, Ordering::Relaxed);
+    }
+}
+
+/// Gives a connection up if it is dropped while it has one. Only that ends a request for a list that hangs.
+struct Unanswered<'a>(Option<&'a Connection>);
+
+impl Drop for Unanswered<'_> {
+    fn drop(&mut self) {
+        if let Some(connection) = self.0 {
+            connection.give_up();
+        }
+    }
 }
 
 impl Connection {
@@ -58,23 +103,34 @@ impl Connection {
     where
         E: std::error::Error + Send + Sync + 'static,
     {
-        let client = Implementation::new("orchestra", env!("CARGO_PKG_VERSION"));
-        let client = ClientConfig::new(ClientCapabilities::default(), client);
         let lifecycle = ClientLifecycleMode::Auto {
             preferred_versions: vec![ProtocolVersion::LATEST],
             legacy_version: Some(ProtocolVersion::LATEST_WITH_INITIALIZE),
         };
-        let service = Box::pin(rmcp::serve_client_with_lifecycle(client, transport, lifecycle)).await;
+        let service =
+            Box::pin(rmcp::serve_client_with_lifecycle(Handler::default(), transport, lifecycle)).await;
         let service = service.map_err(|error| errors::from_handshake(&error))?;
         // Its cache would keep a list for as long as the server says.
         service.set_response_cache_config(ClientCacheConfig::disabled()).await;
-        Ok(Self { service, list: Mutex::default() })
+        Ok(Self { service, list: Mutex::default(), is_lost: AtomicBool::new(false) })
     }
 
-    /// Whether the server has ended the connection.
+    /// Whether the server has ended the connection, or no longer serves it.
     #[must_use]
     pub fn is_closed(&self) -> bool {
-        self.service.is_closed() || self.service.is_transport_closed()
+        self.is_lost.load(Ordering::Relaxed) || self.service.is_closed() || self.service.is_transport_closed()
+    }
+
+    fn give_up(&self) {
+        self.is_lost.store(true, Ordering::Relaxed);
+    }
+
+    /// Passes a failure on, and gives the connection up if the server was unavailable without asking for a pause.
+    fn failed(&self, error: Error) -> Error {
+        if error.code == UNAVAILABLE && error.retry_after.is_zero() {
+            self.give_up();
+        }
+        error
     }
 
     /// The server's tools: an object with the `description` and the schema of the `arguments` for each name.
@@ -83,18 +139,45 @@ impl Connection {
     ///
     /// The server does not answer, or refuses.
     pub async fn list(&self) -> Result<Arc<Value>, Error> {
-        let mut cached = self.list.lock().await;
-        if let Some((_, list)) = cached.as_ref().filter(|(at, _)| at.elapsed() < LIST_AGE_MAX) {
-            return Ok(Arc::clone(list));
+        self.list_since(None).await
+    }
+
+    /// A list that has a tool. One that was kept does not prove that the server lacks it.
+    pub(crate) async fn list_with(&self, tool: &str) -> Result<Arc<Value>, Error> {
+        let began = Instant::now();
+        let mut tools = self.list().await?;
+        if tools.get(tool).is_none() {
+            tools = self.list_since(Some(began)).await?;
         }
-        let listed = Box::pin(self.service.list_all_tools_with_max_pages(LIST_PAGES_MAX)).await;
-        let tools = listed.map_err(|error| errors::from_request(&error))?.items.into_iter().map(|tool| {
-            let description = tool.description.as_deref().or(tool.title.as_deref()).unwrap_or_default();
-            (tool.name.to_string(), json!({"description": description, "arguments": *tool.input_schema}))
-        });
-        let list = Arc::new(Value::Object(tools.collect()));
-        *cached = Some((Instant::now(), Arc::clone(&list)));
-        Ok(list)
+        list::find(&tools, tool)?;
+        Ok(tools)
+    }
+
+    /// A list that was not requested before `since`.
+    async fn list_since(&self, since: Option<Instant>) -> Result<Arc<Value>, Error> {
+        let mut kept = self.list.lock().await;
+        let has_changed = &self.service.service().has_list_changed;
+        if let Some((at, tools)) = kept.as_ref()
+            && at.elapsed() < LIST_AGE_MAX
+            && since.is_none_or(|since| *at >= since)
+            && !has_changed.load(Ordering::Relaxed)
+        {
+            return Ok(Arc::clone(tools));
+        }
+        let had_changed = has_changed.swap(false, Ordering::Relaxed);
+        let (began, mut unanswered) = (Instant::now(), Unanswered(Some(self)));
+        let fetched = Box::pin(list::fetch(self.service.peer())).await;
+        unanswered.0.take();
+        has_changed.fetch_or(had_changed && fetched.is_err(), Ordering::Relaxed);
+        match fetched {
+            Ok(tools) => Ok(Arc::clone(&kept.insert((began, Arc::new(tools))).1)),
+            Err(error) if error.code == REFUSED => {
+                self.give_up();
+                // What the server granted before, it may grant to a new session.
+                Err(if kept.is_some() { Error::transient(UNAVAILABLE, error.message) } else { error })
+            }
+            Err(error) => Err(self.failed(error)),
+        }
     }
 
     /// Calls a tool, and returns its result as the output of a step.
@@ -103,10 +186,11 @@ impl Connection {
     ///
     /// The server does not answer, has no such tool, or reports that the tool has failed.
     pub async fn call(&self, tool: &str, arguments: Value, idempotency_key: &str) -> Result<Value, Error> {
-        self.call_with_ticket(tool, arguments, idempotency_key, None).await
+        let result = self.call_with_ticket(tool, arguments, idempotency_key, None).await?;
+        output::from_result(result, Audience::Workflow)
     }
 
-    /// The ticket tells the transport over HTTP which memory the result takes.
+    /// Returns the `CallToolResult`. The ticket tells the transport over HTTP which memory that takes.
     pub(crate) async fn call_with_ticket(
         &self,
         tool: &str,
@@ -121,40 +205,27 @@ impl Connection {
             ));
         };
         // The transport also learns from the list which arguments it has to repeat in headers.
-        let list = self.list().await?;
-        find(&list, tool)?;
+        self.list_with(tool).await?;
         let mut params = CallToolRequestParams::new(tool.to_owned()).with_arguments(arguments);
         let mut meta: Map<String, Value> =
             [(IDEMPOTENCY_KEY.to_owned(), Value::from(idempotency_key))].into_iter().collect();
-        meta.extend(ticket.map(|ticket| (transport::TICKET.to_owned(), Value::from(ticket))));
+        meta.extend(ticket.map(|ticket| (tickets::TICKET.to_owned(), Value::from(ticket))));
         params.meta = Some(RequestMetaObject::from(meta));
         let result =
-            Box::pin(self.service.call_tool(params)).await.map_err(|error| errors::from_request(&error))?;
-        output::from_result(serde_json::to_value(result).unwrap_or_default())
+            Box::pin(self.service.call_tool(params)).await.map_err(|error| errors::from_request(&error));
+        match result {
+            Ok(result) => Ok(serde_json::to_value(result).unwrap_or_default()),
+            Err(error) if error.code == REFUSED => Err(self.cause_of_refusal(tool, error).await),
+            Err(error) => Err(self.failed(error)),
+        }
     }
-}
 
-/// The description of a tool and the schema of its arguments, from what [`Connection::list`] has returned.
-///
-/// # Errors
-///
-/// The list has no such tool.
-pub fn describe(list: &Value, tool: &str) -> Result<(String, Value), Error> {
-    let found = find(list, tool)?;
-    let mut schema = found["arguments"].as_object().cloned().unwrap_or_default();
-    schema.entry("type").or_insert_with(|| json!("object"));
-    // Some vendors refuse an object schema without `properties`.
-    schema.entry("properties").or_insert_with(|| json!({}));
-    Ok((found["description"].as_str().unwrap_or_default().to_owned(), Value::Object(schema)))
-}
-
-fn find<'a>(list: &'a Value, tool: &str) -> Result<&'a Value, Error> {
-    list.get(tool).ok_or_else(|| {
-        let names = list.as_object().into_iter().flat_map(Map::keys).take(LISTED_MAX);
-        let names: Vec<&str> = names.map(String::as_str).collect();
-        Error::permanent(
-            "tool_unknown",
-            format!("the MCP server has no tool `{tool}`; it has: {}", names.join(", ")),
-        )
-    })
+    /// Servers have no common way to say that a tool or a session has gone, but a new list shows both.
+    async fn cause_of_refusal(&self, tool: &str, refusal: Error) -> Error {
+        match self.list_since(Some(Instant::now())).await {
+            Ok(tools) => list::find(&tools, tool).err().unwrap_or(refusal),
+            Err(_) if self.is_closed() => Error::transient(UNAVAILABLE, refusal.message),
+            Err(_) => refusal,
+        }
+    }
 }

@@ -5,7 +5,8 @@ use std::{
     ops::{Bound, RangeBounds as _},
 };
 
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
+use workflow::footprint;
 
 use crate::error::Error;
 
@@ -13,14 +14,26 @@ use crate::error::Error;
 const INTEGERS: (Bound<f64>, Bound<f64>) =
     (Bound::Excluded(-9_223_372_036_854_775_808.0), Bound::Excluded(18_446_744_073_709_551_616.0));
 
+/// The field that a structured object gets for the text that does not repeat it.
+const TEXT: &str = "_text";
+
+/// Who reads an output.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Audience {
+    /// Expressions, whose paths into the structured content must not depend on the text beside it.
+    Workflow,
+    /// A model, which needs each caption next to its picture.
+    Model,
+}
+
 /// Converts a `CallToolResult`.
 ///
-/// Structured content replaces the text blocks, which only repeat it: servers send a list as one block per item, and as
+/// Structured content replaces the text blocks that only repeat it: servers send a list as one block per item, and as
 /// no block if it is empty, so the blocks alone do not tell a list from its only item.
-pub(super) fn from_result(mut result: Value) -> Result<Value, Error> {
+pub(crate) fn from_result(mut result: Value, audience: Audience) -> Result<Value, Error> {
     let blocks = if let Value::Array(blocks) = take(&mut result, "content") { blocks } else { Vec::new() };
     let mut parts: Vec<Value> = blocks.into_iter().map(from_block).collect();
-    let structured = take(&mut result, "structuredContent");
+    let mut structured = take(&mut result, "structuredContent");
     if result["isError"] == true {
         let text = parts.iter().filter_map(Value::as_str).collect::<Vec<_>>().join("\n");
         let message = match structured {
@@ -32,10 +45,37 @@ pub(super) fn from_result(mut result: Value) -> Result<Value, Error> {
     }
     if !structured.is_null() {
         check_numbers(&structured, &parts)?;
-        parts.retain(|part| !part.is_string());
+        remove_repetitions(&structured, &mut parts);
+        if audience == Audience::Workflow {
+            let text = parts.iter().filter_map(Value::as_str).collect::<Vec<_>>().join("\n");
+            parts.retain(|part| !part.is_string());
+            if let Some(fields) = structured.as_object_mut().filter(|_| !text.is_empty()) {
+                fields.entry(TEXT).or_insert(Value::String(text));
+            }
+        }
         parts.insert(0, structured);
     }
     Ok(if parts.len() == 1 { parts.remove(0) } else { Value::Array(parts) })
+}
+
+/// Removes the texts that are the structured content, one of its fields or an item of those, as JSON or as a string.
+fn remove_repetitions(structured: &Value, parts: &mut Vec<Value>) {
+    let mut pending = vec![structured];
+    pending.extend(structured.as_object().into_iter().flat_map(Map::values));
+    let mut known: HashSet<&Value> = HashSet::new();
+    while let Some(value) = pending.pop() {
+        known.insert(value);
+        pending.extend(value.as_array().into_iter().flatten());
+    }
+    let is_known_json = |text: &str| {
+        footprint::check(text.as_bytes()).is_ok()
+            && serde_json::from_str::<Value>(text).is_ok_and(|value| known.contains(&value))
+    };
+    parts.retain(|part| {
+        !part
+            .as_str()
+            .is_some_and(|text| text.trim().is_empty() || known.contains(part) || is_known_json(text))
+    });
 }
 
 /// Refuses structured content in which an integer may have been rounded.
@@ -112,9 +152,32 @@ mod tests {
             (json!({"content": [text("0")], "structuredContent": {"result": [0]}}), json!({"result": [0]})),
             (json!({"content": [text("{}"), image], "structuredContent": {}}), json!([{}, file])),
         ] {
-            assert_eq!(from_result(result).unwrap(), output);
+            assert_eq!(from_result(result.clone(), Audience::Workflow).unwrap(), output);
+            assert_eq!(from_result(result, Audience::Model).unwrap(), output);
         }
-        let failed = from_result(json!({"content": [text("no index")], "isError": true}));
+        let failed = from_result(json!({"content": [text("no index")], "isError": true}), Audience::Model);
         assert_eq!(failed, Err(Error::permanent("tool_error", "no index")));
+    }
+
+    #[test]
+    fn only_text_that_repeats_the_structure_is_left_out() {
+        let outputs = |texts: &[&str], structured: Value| {
+            let content: Vec<_> = texts.iter().map(|text| json!({"type": "text", "text": text})).collect();
+            let result = json!({"content": content, "structuredContent": structured});
+            [Audience::Workflow, Audience::Model]
+                .map(|audience| from_result(result.clone(), audience).unwrap())
+        };
+        for (texts, structured) in [
+            (vec!["{\n \"b\": 2, \"a\": 1}", " "], json!({"a": 1, "b": 2})),
+            (vec!["7"], json!({"result": "7"})),
+            (vec!["a", "{\"b\": 1}"], json!({"result": ["a", {"b": 1}]})),
+        ] {
+            assert_eq!(outputs(&texts, structured.clone()), [structured.clone(), structured]);
+        }
+        assert_eq!(
+            outputs(&["One.", "{\"n\": 2}", "Two."], json!({"n": 2})),
+            [json!({"n": 2, "_text": "One.\nTwo."}), json!([{"n": 2}, "One.", "Two."])]
+        );
+        assert_eq!(outputs(&["Found one."], json!([4])), [json!([4]), json!([[4], "Found one."])]);
     }
 }

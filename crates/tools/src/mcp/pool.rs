@@ -6,21 +6,14 @@ use std::{
     time::Duration,
 };
 
-use reqwest::{
-    Url,
-    header::{HeaderName, HeaderValue},
-};
+use reqwest::header::{HeaderName, HeaderValue};
 use rmcp::transport::{
     StreamableHttpClientTransport, streamable_http_client::StreamableHttpClientTransportConfig,
 };
 use tokio::{sync::Mutex, time::Instant};
 
-use super::{
-    Connection,
-    errors::UNAVAILABLE,
-    transport::{Tickets, Transport},
-};
-use crate::error::Error;
+use super::{Connection, oauth::Tokens, route::Route, tickets::Tickets, transport::Transport};
+use crate::{access::Access, error::Error, policy::McpServer};
 
 /// For how long a connection is kept without a call.
 const IDLE_MAX: Duration = Duration::from_secs(300);
@@ -32,71 +25,61 @@ type Slot = Mutex<Option<Open>>;
 struct Open {
     connection: Arc<Connection>,
     /// A rotated secret needs a new connection.
-    credential: Option<(HeaderName, HeaderValue)>,
+    secret: Option<(HeaderName, HeaderValue)>,
     used_at: Instant,
-}
-
-/// How to reach a server.
-pub(crate) struct Endpoint<'a> {
-    pub(crate) client: &'a reqwest::Client,
-    pub(crate) url: &'a Url,
-    pub(crate) credential: Option<(HeaderName, HeaderValue)>,
-    pub(crate) bytes_max: usize,
 }
 
 /// The connections, by tenant and name of the server.
 #[derive(Default)]
 pub(crate) struct Pool {
     slots: parking_lot::Mutex<HashMap<(String, String), Arc<Slot>>>,
+    /// The access tokens of each server, which outlast its connections.
+    tokens: parking_lot::Mutex<HashMap<String, Arc<Tokens>>>,
     pub(crate) tickets: Arc<Tickets>,
 }
 
-/// A connection that is in use.
-pub(crate) struct Lease {
-    pub(crate) connection: Arc<Connection>,
-    slot: Arc<Slot>,
-}
-
 impl Pool {
+    /// The connection to a server, if the tenant may use this tool of it.
     pub(crate) async fn connect(
         &self,
+        access: &Arc<Access>,
         tenant: &str,
-        server: &str,
-        endpoint: Endpoint<'_>,
-    ) -> Result<Lease, Error> {
-        let slot = Arc::clone(self.slots.lock().entry((tenant.to_owned(), server.to_owned())).or_default());
+        name: &str,
+        tool: &str,
+    ) -> Result<Arc<Connection>, Error> {
+        let server = access.policy.server(tenant, name, tool).map_err(Error::policy_violation)?;
+        let secret = server.secret.as_ref().and_then(|name| access.policy.secrets.get_key_value(name));
+        let secret = secret.map(|(name, credential)| access.secrets.header(name, credential)).transpose()?;
+        let slot = Arc::clone(self.slots.lock().entry((tenant.to_owned(), name.to_owned())).or_default());
         let mut open = slot.lock().await;
-        let is_usable = |open: &Open| open.credential == endpoint.credential && !open.connection.is_closed();
+        let is_usable = |open: &Open| open.secret == secret && !open.connection.is_closed();
         let connection = match open.take().filter(is_usable) {
             Some(open) => open.connection,
             None => {
-                let config = StreamableHttpClientTransportConfig::with_uri(endpoint.url.as_str())
-                    .custom_headers(endpoint.credential.clone().into_iter().collect())
-                    .max_concurrent_requests(CONCURRENCY)
-                    .max_json_response_size(endpoint.bytes_max)
-                    .max_sse_event_size(endpoint.bytes_max);
-                let client = Transport::new(endpoint.client.clone(), Arc::clone(&self.tickets));
+                let route = Route {
+                    access: Arc::clone(access),
+                    tenant: tenant.to_owned(),
+                    url: server.url.clone(),
+                    secret: secret.clone(),
+                    tokens: self.tokens_for(access, name, server),
+                };
+                let client = Transport::new(route, Arc::clone(&self.tickets));
+                let config =
+                    StreamableHttpClientTransportConfig::default().max_concurrent_requests(CONCURRENCY);
                 let transport = StreamableHttpClientTransport::with_client(client, config);
                 let connection = Arc::new(Connection::open(transport).await?);
                 tokio::spawn(close_when_idle(Arc::downgrade(&slot), Arc::downgrade(&connection)));
                 connection
             }
         };
-        let Endpoint { credential, .. } = endpoint;
-        *open = Some(Open { connection: Arc::clone(&connection), credential, used_at: Instant::now() });
-        drop(open);
-        Ok(Lease { connection, slot })
+        *open = Some(Open { connection: Arc::clone(&connection), secret, used_at: Instant::now() });
+        Ok(connection)
     }
-}
 
-impl Lease {
-    /// Passes the result of a request on. If the server was unavailable, the next request connects anew, because it may
-    /// have been replaced by one that speaks another version.
-    pub(crate) async fn finish<T>(self, result: Result<T, Error>) -> Result<T, Error> {
-        if result.as_ref().is_err_and(|error| error.code == UNAVAILABLE && error.retry_after.is_zero()) {
-            self.slot.lock().await.take_if(|open| Arc::ptr_eq(&open.connection, &self.connection));
-        }
-        result
+    fn tokens_for(&self, access: &Arc<Access>, name: &str, server: &McpServer) -> Option<Arc<Tokens>> {
+        let client = server.oauth.as_ref()?;
+        let create = || Arc::new(Tokens::new(Arc::clone(access), name, server.url.clone(), client.clone()));
+        Some(Arc::clone(self.tokens.lock().entry(name.to_owned()).or_insert_with(create)))
     }
 }
 

@@ -1,321 +1,297 @@
-//! Reads the results of tools over HTTP only as fast as there is memory for them.
+//! Streamable HTTP for the MCP library: what each response means for its request and for the session.
 //!
-//! The library reads a whole response before its caller learns anything about it. So the calls of tools are sent and
-//! resumed from here, and all other messages by the library.
+//! The library's own client reads a whole response before its caller learns anything about it, knows no redirects, and
+//! drops the status of a response that has a JSON-RPC error.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Weak},
-};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
-use futures_util::stream::{self, BoxStream, StreamExt as _};
-use headroom::Intake;
 use parking_lot::Mutex;
-use providers::EventParser;
 use reqwest::{
-    Client, RequestBuilder, Response, StatusCode,
-    header::{ACCEPT, CONTENT_TYPE, HeaderName, HeaderValue, RETRY_AFTER},
+    Method, Response, StatusCode,
+    header::{ACCEPT, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, WWW_AUTHENTICATE},
 };
 use rmcp::{
-    model::{ClientJsonRpcMessage, ClientRequest, JsonRpcMessage, RequestId, ServerJsonRpcMessage},
+    ErrorData,
+    model::{
+        ClientJsonRpcMessage, ClientRequest, ErrorCode, JsonRpcMessage, ProtocolVersion, RequestId,
+        ServerJsonRpcMessage, ServerResult,
+    },
     transport::{
-        common::http_header::{
-            EVENT_STREAM_MIME_TYPE, HEADER_LAST_EVENT_ID, HEADER_SESSION_ID, JSON_MIME_TYPE,
-        },
+        common::http_header::{EVENT_STREAM_MIME_TYPE, JSON_MIME_TYPE},
         streamable_http_client::{
-            HttpStatusError, SseError, StreamableHttpClient, StreamableHttpError, StreamableHttpPostResponse,
-            StreamableHttpResponseLimits,
+            StreamableHttpClient, StreamableHttpError, StreamableHttpPostResponse as Reply,
         },
     },
 };
 use serde_json::json;
-use sse_stream::Sse;
 
-use super::errors::TOO_LARGE;
+use super::{
+    errors::{REFUSED, UNAVAILABLE},
+    reader::{Events, Question, Reader},
+    route::{Request, Route},
+    tickets::Tickets,
+};
 use crate::{
     body::{self, ERROR_BYTES_MAX},
-    error::Error,
+    error::{Error, is_transient_status},
+    url::without_query,
 };
 
-/// The field of a call's `_meta` that has the number of its [`Ticket`]. It is removed before the call is sent.
-pub(super) const TICKET: &str = "orchestra/ticket";
+const SESSION_ID: &str = "mcp-session-id";
+/// Time limit of a message that calls no tool. The library does not end a handshake that nobody waits for.
+const MESSAGE_TIMEOUT: Duration = Duration::from_secs(60);
+/// For how long the body of an error is waited for. Its status says enough.
+const ERROR_BODY_TIMEOUT: Duration = Duration::from_secs(5);
+/// The codes that blame a request, although some servers send them with the status 500.
+const MISTAKES: [ErrorCode; 4] = [
+    ErrorCode::PARSE_ERROR,
+    ErrorCode::INVALID_REQUEST,
+    ErrorCode::METHOD_NOT_FOUND,
+    ErrorCode::INVALID_PARAMS,
+];
 
 type Headers = HashMap<HeaderName, HeaderValue>;
-type Failure = StreamableHttpError<reqwest::Error>;
-type Events = BoxStream<'static, Result<Sse, SseError>>;
-
-/// The memory of the calls in flight, by the numbers of their tickets. The library may keep a stream after its call has
-/// ended, and that must not keep the memory.
-#[derive(Default)]
-pub(crate) struct Tickets(Mutex<(u64, HashMap<u64, Weak<Intake>>)>);
-
-/// Lets the transport find the memory of a call, until it is dropped.
-pub(crate) struct Ticket<'a> {
-    tickets: &'a Tickets,
-    pub(crate) number: u64,
-}
-
-impl Tickets {
-    pub(crate) fn issue(&self, intake: &Arc<Intake>) -> Ticket<'_> {
-        let (last, intakes) = &mut *self.0.lock();
-        *last += 1;
-        intakes.insert(*last, Arc::downgrade(intake));
-        Ticket { tickets: self, number: *last }
-    }
-
-    /// Removes the ticket from a message, if that is the call of a tool.
-    fn take(&self, message: &mut ClientJsonRpcMessage) -> Option<(RequestId, Weak<Intake>)> {
-        let JsonRpcMessage::Request(request) = message else { return None };
-        let ClientRequest::CallToolRequest(call) = &mut request.request else { return None };
-        let number = call.params.meta.as_mut()?.remove(TICKET)?.as_u64()?;
-        let intake = self.0.lock().1.get(&number).cloned();
-        Some((request.id.clone(), intake.unwrap_or_default()))
-    }
-}
-
-impl Drop for Ticket<'_> {
-    fn drop(&mut self) {
-        self.tickets.0.lock().1.remove(&self.number);
-    }
-}
+type Failure = StreamableHttpError<Error>;
 
 /// The HTTP client of a connection.
 #[derive(Clone)]
-pub(super) struct Transport {
-    client: Client,
+pub(super) struct Transport(Arc<Shared>);
+
+struct Shared {
+    route: Route,
     tickets: Arc<Tickets>,
     /// The calls whose response is a stream.
-    streamed: Arc<Mutex<Vec<Arc<Call>>>>,
-}
-
-/// A call whose response is being read.
-struct Call {
-    id: RequestId,
-    intake: Weak<Intake>,
-    bytes_max: usize,
-    /// The id after which the library resumes its stream.
-    last_event: Mutex<Option<String>>,
+    streamed: Mutex<Vec<Arc<Reader>>>,
+    /// The last session in which the server has taken a request.
+    served: Mutex<Option<Arc<str>>>,
 }
 
 impl Transport {
-    pub(super) fn new(client: Client, tickets: Arc<Tickets>) -> Self {
-        Self { client, tickets, streamed: Arc::default() }
-    }
-
-    /// Keeps a call until a later one finds that it has ended.
-    fn remember(&self, call: Arc<Call>) {
-        let mut streamed = self.streamed.lock();
-        streamed.retain(|call| call.intake.strong_count() > 0);
-        streamed.push(call);
-    }
-
-    /// The call whose stream has got as far as this event.
-    fn interrupted_at(&self, event: &str) -> Option<Arc<Call>> {
-        let is_it = |call: &&Arc<Call>| call.last_event.lock().as_deref() == Some(event);
-        self.streamed.lock().iter().rfind(is_it).cloned()
+    pub(super) fn new(route: Route, tickets: Arc<Tickets>) -> Self {
+        Self(Arc::new(Shared { route, tickets, streamed: Mutex::default(), served: Mutex::default() }))
     }
 }
 
-/// A credential is among the headers, so there is no token.
-fn with_headers(request: RequestBuilder, headers: Headers, session: Option<&str>) -> RequestBuilder {
-    let request = request.headers(headers.into_iter().collect());
-    let request = request.header(ACCEPT, format!("{EVENT_STREAM_MIME_TYPE}, {JSON_MIME_TYPE}"));
-    match session {
-        Some(session) => request.header(HEADER_SESSION_ID, session),
-        None => request,
-    }
-}
-
+/// The route has the URL and the credentials, so the library is given neither.
 impl StreamableHttpClient for Transport {
-    type Error = reqwest::Error;
+    type Error = Error;
 
     async fn post_message(
         &self,
-        uri: Arc<str>,
+        _uri: Arc<str>,
         message: ClientJsonRpcMessage,
         session: Option<Arc<str>>,
-        token: Option<String>,
+        _token: Option<String>,
         headers: Headers,
-    ) -> Result<StreamableHttpPostResponse, Failure> {
-        let limits = StreamableHttpResponseLimits::default();
-        self.post_message_with_response_limits(uri, message, session, token, headers, limits).await
-    }
-
-    async fn post_message_with_response_limits(
-        &self,
-        uri: Arc<str>,
-        mut message: ClientJsonRpcMessage,
-        session: Option<Arc<str>>,
-        token: Option<String>,
-        headers: Headers,
-        limits: StreamableHttpResponseLimits,
-    ) -> Result<StreamableHttpPostResponse, Failure> {
-        let Some((id, intake)) = self.tickets.take(&mut message) else {
-            let posting =
-                self.client.post_message_with_response_limits(uri, message, session, token, headers, limits);
-            return Box::pin(posting).await;
-        };
-        let request = with_headers(self.client.post(&*uri), headers, session.as_deref()).json(&message);
-        drop(message);
-        let response = request.send().await?;
-        if response.status() == StatusCode::NOT_FOUND && session.is_some() {
-            return Err(Failure::SessionExpired);
-        }
-        let bytes_max = limits.max_json_response_size;
-        let call = Arc::new(Call { id, intake, bytes_max, last_event: Mutex::default() });
-        if body::media_type(&response) == EVENT_STREAM_MIME_TYPE {
-            self.remember(Arc::clone(&call));
-        }
-        Box::pin(call.read(response)).await
+    ) -> Result<Reply, Failure> {
+        let reply = Box::pin(self.0.post(message, session, headers)).await.map_err(Failure::Client)?;
+        // The library then begins a new session, and sends the message once more.
+        reply.ok_or(Failure::SessionExpired)
     }
 
     async fn delete_session(
         &self,
-        uri: Arc<str>,
+        _uri: Arc<str>,
         session: Arc<str>,
-        token: Option<String>,
+        _token: Option<String>,
         headers: Headers,
     ) -> Result<(), Failure> {
-        self.client.delete_session(uri, session, token, headers).await
+        let request = request(Method::DELETE, headers, Some(&*session));
+        Box::pin(self.0.route.send(&request)).await.map(drop).map_err(Failure::Client)
     }
 
     async fn get_stream(
         &self,
-        uri: Arc<str>,
+        _uri: Arc<str>,
         session: Option<Arc<str>>,
         last_event: Option<String>,
-        token: Option<String>,
+        _token: Option<String>,
         headers: Headers,
     ) -> Result<Events, Failure> {
-        self.client.get_stream(uri, session, last_event, token, headers).await
-    }
-
-    async fn get_stream_with_max_sse_event_size(
-        &self,
-        uri: Arc<str>,
-        session: Option<Arc<str>>,
-        last_event: Option<String>,
-        token: Option<String>,
-        headers: Headers,
-        bytes_max: usize,
-    ) -> Result<Events, Failure> {
-        if let Some(event) = last_event.as_deref()
-            && let Some(call) = self.interrupted_at(event)
-        {
-            let request = with_headers(self.client.get(&*uri), headers.clone(), session.as_deref());
-            let response = request.header(HEADER_LAST_EVENT_ID, event).send().await?;
-            let status = response.status();
-            if status.is_success() {
-                return Ok(call.events(response));
-            }
-            if status == StatusCode::TOO_MANY_REQUESTS || status.is_server_error() {
-                let retry_after = header(&response, RETRY_AFTER.as_str());
-                return Err(HttpStatusError::new(status.as_u16(), retry_after).into());
-            }
-            // The library asks once more, because it knows what each refusal means for the session.
+        let request = request(Method::GET, headers, session.as_deref());
+        match Box::pin(self.0.listen(request, last_event.as_deref())).await {
+            Ok(events) => Ok(events),
+            Err(error) if error.is_transient => Err(Failure::Client(error)),
+            // Even a 404 may only mean that there is no route for GET, and a new session would end the calls in flight.
+            Err(_) => Err(Failure::ServerDoesNotSupportSse),
         }
-        self.client
-            .get_stream_with_max_sse_event_size(uri, session, last_event, token, headers, bytes_max)
-            .await
     }
 }
 
-impl Call {
-    async fn read(self: Arc<Self>, response: Response) -> Result<StreamableHttpPostResponse, Failure> {
-        let (status, session) = (response.status(), header(&response, HEADER_SESSION_ID));
-        if matches!(status, StatusCode::ACCEPTED | StatusCode::NO_CONTENT) {
-            return Ok(StreamableHttpPostResponse::Accepted);
-        }
-        let message = match body::media_type(&response).as_str() {
-            _ if !status.is_success() => self.error(response).await?,
-            EVENT_STREAM_MIME_TYPE => {
-                return Ok(StreamableHttpPostResponse::Sse(self.events(response), session));
-            }
-            JSON_MIME_TYPE => self.message(response).await?,
-            _ => return Err(Failure::UnexpectedContentType(header(&response, CONTENT_TYPE.as_str()))),
-        };
-        Ok(StreamableHttpPostResponse::Json(message, session))
-    }
-
-    async fn message(&self, mut response: Response) -> Result<ServerJsonRpcMessage, Failure> {
-        let intake = self.intake.upgrade().ok_or(Failure::UnexpectedEndOfStream)?;
-        let json = body::read(&mut response, &intake, self.bytes_max).await?;
-        let checked = match &json {
-            Some(json) => body::expect_json(&intake, json).await,
-            None => Err(Error::too_large(self.bytes_max)),
-        };
-        let json =
-            checked.map_or_else(|error| self.refusal(&error).into_bytes(), |()| json.unwrap_or_default());
-        offload::offload(json.len(), || serde_json::from_slice(&json)).map_err(|error| {
-            Failure::UnexpectedServerResponse(format!("the response is no JSON-RPC message: {error}").into())
-        })
-    }
-
-    /// The JSON-RPC error in a response whose status is no success, or else that status.
-    async fn error(&self, mut response: Response) -> Result<ServerJsonRpcMessage, Failure> {
-        let (status, retry_after) = (response.status(), header(&response, RETRY_AFTER.as_str()));
-        let may_be_message =
-            body::media_type(&response) == JSON_MIME_TYPE && !matches!(status.as_u16(), 401 | 403 | 429);
-        let is_unavailable = status == StatusCode::TOO_MANY_REQUESTS || status.is_server_error();
-        let has_use = may_be_message || !is_unavailable;
-        let text = if has_use { body::beginning(&mut response, ERROR_BYTES_MAX).await } else { Vec::new() };
-        match serde_json::from_slice::<ServerJsonRpcMessage>(&text) {
-            Ok(message @ JsonRpcMessage::Error(_)) if may_be_message => Ok(message),
-            _ if is_unavailable => Err(HttpStatusError::new(status.as_u16(), retry_after).into()),
-            _ => {
-                let text = format!("HTTP {status}: {}", String::from_utf8_lossy(&text));
-                Err(Failure::UnexpectedServerResponse(text.into()))
-            }
-        }
-    }
-
-    fn events(self: Arc<Self>, response: Response) -> Events {
-        let parser = EventParser::with_limit(self.bytes_max);
-        let pieces = stream::unfold(Some((self, response, parser)), |state| async move {
-            let (call, mut response, mut parser) = state?;
-            let piece = match response.chunk().await {
-                Ok(piece) => piece?,
-                Err(error) => return Some((vec![Err(SseError::Body(error.into()))], None)),
-            };
-            let parsed = match call.intake.upgrade() {
-                Some(intake) => call.parse(&intake, &mut parser, &piece).await,
-                None => Err(Error::permanent("timeout", "nobody waits for the result any more")),
-            };
-            Some(match parsed {
-                Ok(events) => (events.into_iter().map(Ok).collect(), Some((call, response, parser))),
-                Err(error) => (vec![Ok(Sse::default().data(call.refusal(&error)))], None),
-            })
-        });
-        pieces.flat_map(stream::iter).boxed()
-    }
-
-    /// The events that a piece completes, and then where the stream can be resumed.
-    async fn parse(
+impl Shared {
+    /// Sends a message; `None` if the server no longer knows the session.
+    async fn post(
         &self,
-        intake: &Intake,
-        parser: &mut EventParser,
-        piece: &[u8],
-    ) -> Result<Vec<Sse>, Error> {
-        intake.arriving(parser.buffered() + piece.len()).await;
-        let completed =
-            parser.push(piece).map_err(|error| Error::permanent("output_too_large", error.to_string()))?;
-        let mut events = Vec::new();
-        for event in completed {
-            body::expect_json(intake, event.data.as_bytes()).await?;
-            events.push(Sse::default().event(event.name).data(event.data));
-        }
-        let (id, retry) = parser.take_resumption();
-        if id.is_some() {
-            self.last_event.lock().clone_from(&id);
-        }
-        events.push(Sse { id, retry, ..Sse::default() });
-        Ok(events)
+        mut message: ClientJsonRpcMessage,
+        session: Option<Arc<str>>,
+        headers: Headers,
+    ) -> Result<Option<Reply>, Error> {
+        let reader = Arc::new(self.reader_for(&mut message));
+        let mut request = request(Method::POST, headers, session.as_deref());
+        request.headers.insert(CONTENT_TYPE, HeaderValue::from_static(JSON_MIME_TYPE));
+        let json = serde_json::to_vec(&message)
+            .map_err(|error| Error::permanent("invalid_request", error.to_string()));
+        drop(message);
+        request.body = Some(json?.into());
+        request.timeout = (!matches!(reader.question, Question::Call(_))).then_some(MESSAGE_TIMEOUT);
+        let response = self.route.send(&request).await?;
+        request.body = None;
+        let status = response.status();
+        let reply = if status.is_success() {
+            if reader.id.is_some() {
+                *self.served.lock() = session;
+            }
+            self.read(&reader, response).await?
+        } else if self.is_forgotten(session, status, request, reader.id.as_ref()).await {
+            return Ok(None);
+        } else {
+            let error = self.refusal(&reader.question, response).await?;
+            Reply::Json(ServerJsonRpcMessage::error(error, reader.id.clone()), None)
+        };
+        let is_discovery = matches!(reader.question, Question::Discovery);
+        Ok(Some(if is_discovery { discovered(reply, reader.id.clone()) } else { reply }))
     }
 
-    /// A JSON-RPC error that ends the call. After a failure of its stream, the library would ask for that again.
-    fn refusal(&self, error: &Error) -> String {
-        json!({"jsonrpc": "2.0", "id": self.id, "error": {"code": TOO_LARGE.0, "message": error.message}})
-            .to_string()
+    fn reader_for(&self, message: &mut ClientJsonRpcMessage) -> Reader {
+        let JsonRpcMessage::Request(request) = message else { return Reader::new(None, Question::Other) };
+        let question = match &mut request.request {
+            ClientRequest::DiscoverRequest(_) => Question::Discovery,
+            ClientRequest::ListToolsRequest(_) => Question::List,
+            ClientRequest::CallToolRequest(call) => Question::Call(self.tickets.take(&mut call.params)),
+            _ => Question::Other,
+        };
+        Reader::new(Some(request.id.clone()), question)
+    }
+
+    async fn read(&self, reader: &Arc<Reader>, response: Response) -> Result<Reply, Error> {
+        if reader.id.is_none() || matches!(response.status(), StatusCode::ACCEPTED | StatusCode::NO_CONTENT) {
+            return Ok(Reply::Accepted);
+        }
+        let session = header(&response, SESSION_ID);
+        match body::media_type(&response).as_str() {
+            EVENT_STREAM_MIME_TYPE => {
+                let mut streamed = self.streamed.lock();
+                streamed.push(Arc::clone(reader));
+                streamed.retain(|reader| reader.is_awaited());
+                Ok(Reply::Sse(Arc::clone(reader).events(response), session))
+            }
+            JSON_MIME_TYPE => Ok(Reply::Json(reader.message(response).await?, session)),
+            other => Err(Error::permanent(
+                REFUSED,
+                format!("{} answers with `{other}` instead of JSON or events", without_query(response.url())),
+            )),
+        }
+    }
+
+    /// Whether a refusal is meant for the session, so that the request has had no effect.
+    ///
+    /// Only 404 says that, but servers also use 400 and others. So a harmless request has to be refused alike.
+    async fn is_forgotten(
+        &self,
+        session: Option<Arc<str>>,
+        status: StatusCode,
+        mut request: Request,
+        id: Option<&RequestId>,
+    ) -> bool {
+        if session.is_none() || !status.is_client_error() || is_transient_status(status.as_u16()) {
+            return false;
+        }
+        if status == StatusCode::NOT_FOUND {
+            return true;
+        }
+        let has_served = *self.served.lock() == session;
+        let Some(id) = id.filter(|_| has_served) else { return false };
+        let probe =
+            json!({"jsonrpc": "2.0", "id": format!("probe-{id}"), "method": "tools/list", "params": {}});
+        (request.body, request.timeout) = (Some(probe.to_string().into()), Some(MESSAGE_TIMEOUT));
+        self.route.send(&request).await.is_ok_and(|response| response.status() == status)
+    }
+
+    /// The JSON-RPC error in a response whose status is no success, unless that status says more.
+    async fn refusal(&self, question: &Question, mut response: Response) -> Result<ErrorData, Error> {
+        let text =
+            tokio::time::timeout(ERROR_BODY_TIMEOUT, body::beginning(&mut response, ERROR_BYTES_MAX)).await;
+        let (status, text) = (response.status(), text.unwrap_or_default());
+        let is_transient = is_transient_status(status.as_u16());
+        let is_denied = matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN);
+        let is_crash = status == StatusCode::INTERNAL_SERVER_ERROR;
+        if let Ok(JsonRpcMessage::Error(message)) = serde_json::from_slice::<ServerJsonRpcMessage>(&text)
+            && !is_denied
+            && (!is_transient || (is_crash && MISTAKES.contains(&message.error.code)))
+        {
+            return Ok(message.error);
+        }
+        let text = body::quote(&response, text, &self.route.access.secrets.spellings());
+        let challenge =
+            header(&response, WWW_AUTHENTICATE.as_str()).map(|challenge| format!(" ({challenge})"));
+        let (url, challenge) = (without_query(response.url()), challenge.unwrap_or_default());
+        let message = format!("{status} from the MCP server at {url}{challenge}: {text}");
+        match question {
+            // Servers of earlier protocols refuse it in all kinds of ways.
+            Question::Discovery if is_crash => Ok(ErrorData::internal_error(message, None)),
+            Question::Discovery if !is_transient && !is_denied => {
+                Ok(ErrorData::invalid_request(message, None))
+            }
+            _ => {
+                Err(Error::from_status(if is_transient { UNAVAILABLE } else { REFUSED }, &response, message))
+            }
+        }
+    }
+
+    /// Opens the stream of the session, or resumes one after an event.
+    async fn listen(&self, mut request: Request, last_event: Option<&str>) -> Result<Events, Error> {
+        let call =
+            last_event.and_then(|event| self.streamed.lock().iter().rfind(|call| call.is_at(event)).cloned());
+        set_header(&mut request.headers, "last-event-id", last_event);
+        let response = self.route.send(&request).await?;
+        let status = response.status();
+        if status.is_success() && body::media_type(&response) == EVENT_STREAM_MIME_TYPE {
+            return Ok(call.unwrap_or_else(|| Arc::new(Reader::new(None, Question::Other))).events(response));
+        }
+        let error = Error::from_status(UNAVAILABLE, &response, format!("{status} instead of a stream"));
+        // The server has not yet noticed that the previous stream is broken.
+        Err(Error { is_transient: error.is_transient || status == StatusCode::CONFLICT, ..error })
+    }
+}
+
+/// The answer to `server/discover`, or else an error after which the library tries the handshake of earlier protocols.
+fn discovered(reply: Reply, id: Option<RequestId>) -> Reply {
+    let latest = ProtocolVersion::LATEST;
+    let is_modern = match &reply {
+        Reply::Json(JsonRpcMessage::Response(response), _) => match &response.result {
+            ServerResult::DiscoverResult(found) => found.supported_versions.contains(&latest),
+            _ => false,
+        },
+        Reply::Json(JsonRpcMessage::Error(message), _) => {
+            let supported = message.error.data.as_ref().and_then(|data| data["supported"].as_array());
+            let has_latest =
+                supported.is_some_and(|all| all.iter().any(|version| version == latest.as_str()));
+            if message.error.code != ErrorCode::UNSUPPORTED_PROTOCOL_VERSION || has_latest {
+                // A server that has not read the request does not know its id.
+                return Reply::Json(ServerJsonRpcMessage::error(message.error.clone(), id), None);
+            }
+            false
+        }
+        Reply::Sse(..) => true,
+        _ => false,
+    };
+    if is_modern {
+        return reply;
+    }
+    let error = ErrorData::invalid_request(format!("the server does not speak protocol {latest}"), None);
+    Reply::Json(ServerJsonRpcMessage::error(error, id), None)
+}
+
+fn request(method: Method, headers: Headers, session: Option<&str>) -> Request {
+    let mut headers: HeaderMap = headers.into_iter().collect();
+    headers.insert(ACCEPT, HeaderValue::from_static("text/event-stream, application/json"));
+    set_header(&mut headers, SESSION_ID, session);
+    Request { method, headers, body: None, timeout: None }
+}
+
+fn set_header(headers: &mut HeaderMap, name: &'static str, value: Option<&str>) {
+    if let Some(Ok(value)) = value.map(HeaderValue::from_str) {
+        headers.insert(name, value);
     }
 }
 

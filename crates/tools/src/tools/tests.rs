@@ -1,7 +1,14 @@
+use std::io::Write as _;
+
 use axum::{
     body::Body,
+    extract::Path,
     http::{HeaderMap, StatusCode, header::CONTENT_TYPE},
     response::{IntoResponse as _, Response},
+};
+use flate2::{
+    Compression,
+    write::{GzEncoder, ZlibEncoder},
 };
 use headroom::Headroom;
 use serde_json::json;
@@ -54,11 +61,36 @@ async fn resume(headers: HeaderMap) -> Response {
     streamed("text/event-stream", format!("data: {message}\n\n"))
 }
 
+/// A page in a charset or a compression that nobody has asked for.
+async fn encoded(Path(name): Path<String>) -> Response {
+    let gzip = |bytes: &[u8]| {
+        let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
+        encoder.write_all(bytes).unwrap();
+        encoder.finish().unwrap()
+    };
+    let (media_type, coding, body) = match name.as_str() {
+        "gzip" => ("text/plain", "gzip", gzip(&vec![b'x'; LEN])),
+        "euros" => ("text/plain; charset=windows-1252", "identity", vec![0x80; LEN / 3 + 1]),
+        "both" => ("text/csv; Charset=\"ISO-8859-1\"", "gzip", gzip(b"Z\xfcrich")),
+        "deflate" => {
+            let mut encoder = ZlibEncoder::new(Vec::new(), Compression::fast());
+            encoder.write_all(b"[1]").unwrap();
+            ("application/json", "deflate", encoder.finish().unwrap())
+        }
+        "wide" => ("application/json; charset=utf-16le", "identity", b"[\x002\x00]\x00".to_vec()),
+        "mislabelled" => ("text/plain; charset=iso-8859-1", "utf-8", "Zürich".into()),
+        "invalid" => ("text/plain; charset=shift_jis", "identity", vec![0xff]),
+        _ => ("application/json", "br", vec![1, 2, 3]),
+    };
+    ([("content-type", media_type), ("content-encoding", coding)], body).into_response()
+}
+
 /// Tools that may call a server of this test, and its origin.
 async fn start() -> (Tools, String) {
     let listener = tokio::net::TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
     let origin = format!("http://{}", listener.local_addr().unwrap());
     let routes = axum::Router::new().route("/", axum::routing::post(respond).get(resume));
+    let routes = routes.route("/{name}", axum::routing::post(encoded));
     tokio::spawn(axum::serve(listener, routes).into_future());
     let policy = Policy {
         default: AllowList {
@@ -66,7 +98,10 @@ async fn start() -> (Tools, String) {
             mcp: vec!["s".into()],
             ..AllowList::default()
         },
-        servers: BTreeMap::from([("s".to_owned(), McpServer { url: origin.parse().unwrap(), secret: None })]),
+        servers: BTreeMap::from([(
+            "s".to_owned(),
+            McpServer { url: origin.parse().unwrap(), secret: None, oauth: None },
+        )]),
         ..Policy::default()
     };
     let mut guard = Guard::default();
@@ -74,7 +109,7 @@ async fn start() -> (Tools, String) {
     (Tools::new(policy, guard, Redactor::default()).unwrap(), origin)
 }
 
-/// Gets the document in one of four ways.
+/// Gets a document from the path or the tool that `way` names.
 async fn fetch(
     (tools, origin): &(Tools, String),
     way: &str,
@@ -83,10 +118,10 @@ async fn fetch(
 ) -> Result<Bytes, Error> {
     let timeout = Duration::from_secs(30);
     let caller = Caller { tenant: "a".into(), idempotency_key: "k".into(), timeout, bytes_max };
-    if way != "http" {
+    if !way.starts_with('/') {
         return tools.mcp(&caller, intake, "s", way, json!({})).await;
     }
-    let source = format!("name: w\nsteps: [{{id: a, http: {{post: '{origin}/'}}}}]");
+    let source = format!("name: w\nsteps: [{{id: a, http: {{post: '{origin}{way}'}}}}]");
     let spec = Spec::parse(&workflow::compile("w", &source).unwrap().nodes[0].spec).unwrap();
     let Task::Http(call) = &spec.task else { panic!("no request") };
     let request =
@@ -101,7 +136,7 @@ fn pool() -> headroom::Pool {
 #[tokio::test]
 async fn a_response_waits_for_memory_and_keeps_it_until_its_intake_is_dropped() {
     let (server, pool) = (start().await, pool());
-    for way in ["http", "json", "events", "resumed"] {
+    for way in ["/", "/gzip", "/euros", "json", "events", "resumed"] {
         let (all, intake) = (pool.reserve("b", LEN).await, Arc::new(Intake::new(pool.clone(), "a")));
         let mut fetching = Box::pin(fetch(&server, way, &intake, 2 * LEN));
         while pool.usage().waiting == 0 {
@@ -122,8 +157,25 @@ async fn a_response_waits_for_memory_and_keeps_it_until_its_intake_is_dropped() 
 #[tokio::test]
 async fn a_response_of_unknown_length_ends_at_its_limit() {
     let server = start().await;
-    for way in ["http", "json", "events", "resumed"] {
+    for way in ["/", "/gzip", "/euros", "json", "events", "resumed"] {
         let error = fetch(&server, way, &Arc::new(Intake::new(pool(), "a")), LEN / 2).await.unwrap_err();
         assert_eq!((error.code, error.is_transient), ("output_too_large", false), "{way}: {error}");
     }
+}
+
+#[tokio::test]
+async fn a_body_is_read_in_its_compression_and_its_charset() {
+    let (server, intake) = (start().await, Arc::new(Intake::new(pool(), "a")));
+    for (path, body) in [
+        ("/both", json!("Zürich")),
+        ("/deflate", json!([1])),
+        ("/wide", json!([2])),
+        ("/mislabelled", json!("Zürich")),
+        ("/invalid", json!({"media_type": "text/plain", "base64": "/w=="})),
+    ] {
+        let output = fetch(&server, path, &intake, LEN).await.unwrap();
+        assert_eq!(serde_json::from_slice::<Value>(&output).unwrap()["body"], body, "{path}");
+    }
+    let error = fetch(&server, "/brotli", &intake, LEN).await.unwrap_err();
+    assert_eq!((error.code, error.is_transient), ("malformed_output", false), "{error}");
 }
