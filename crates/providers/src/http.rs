@@ -8,9 +8,10 @@
 //! While a call waits, it holds its connection and a reference to its request, and no copy of that request.
 
 mod body;
+mod exchange;
 mod request;
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use base64::Engine as _;
 use headroom::Intake;
@@ -18,20 +19,23 @@ use reqwest::{Client, Response, Url};
 use serde_json::{Map, Value};
 use tokio::time::{Instant, timeout_at};
 
-use self::body::Body;
 pub use self::request::check_body;
+use self::{
+    body::Body,
+    exchange::{connection_error, read_body},
+};
 use crate::{
-    CallError, CallFuture, Completion, Delta, DeltaSink, EmbedFuture, Embeddings, Provider, Redactor,
-    Request, Route, Secret, Settings, Turn, Wire,
+    BatchLimits, CallError, CallFuture, Cloud, Completion, Delta, DeltaSink, EmbedFuture, Embeddings,
+    Provider, Redactor, Request, Route, Secret, Settings, Turn, Wire,
     answer::{Answer, Cutting},
+    cloud::{Credentials, Embedder},
     dialect::{Dialect, KnownDialects},
-    error,
 };
 
 /// Maximum length of a provider's error message, in characters.
 const ERROR_CHARS_MAX: usize = 500;
-/// Maximum size of an error body that is read, in bytes.
-const ERROR_BYTES_MAX: usize = 64 << 10;
+/// Maximum size of the vectors of one batch as JSON, in bytes.
+const VECTORS_BYTES_MAX: usize = 32 << 20;
 /// Maximum size of an answer that is not streamed, or of one line of a streamed one, in bytes.
 const BODY_BYTES_MAX: usize = 8 << 20;
 /// An answer takes memory in steps of this size, in bytes. Below it, nothing counts, so an ordinary answer never waits
@@ -77,6 +81,9 @@ pub struct HttpProvider {
     /// Further fields of every request for an answer.
     body: Map<String, Value>,
     settings: Settings,
+    cloud: Option<Cloud>,
+    /// Set for a cloud without a key.
+    credentials: Option<Arc<Credentials>>,
     /// See [`Provider::endpoint`].
     endpoint: String,
 }
@@ -98,11 +105,8 @@ struct Rejected {
 
 impl Rejected {
     fn new(error: CallError, refusal: impl FnOnce(&CallError) -> String) -> Self {
-        // Local servers report with status 500 what they cannot make of a request.
-        let blames_request = matches!(error.code, "refused" | "context_exceeded")
-            || error.code == "unavailable" && !error.unhealthy;
         // A call that was billed is not sent again before it is recorded.
-        let refusal = (blames_request && error.usage.is_none()).then(|| refusal(&error));
+        let refusal = (error.blames_request() && error.usage.is_none()).then(|| refusal(&error));
         Self { error, refusal }
     }
 }
@@ -138,6 +142,8 @@ impl HttpProvider {
             .apply(Client::builder())
             // HTTP/2 would put all calls on one connection, whose number of streams the vendor limits.
             .http1_only()
+            // Firewalls in front of APIs refuse requests without one.
+            .user_agent(concat!("orchestra/", env!("CARGO_PKG_VERSION")))
             .connect_timeout(options.connect_timeout)
             // A redirect must not take the key to another host.
             .redirect(reqwest::redirect::Policy::none())
@@ -155,6 +161,8 @@ impl HttpProvider {
             route,
             body,
             settings: Settings::default(),
+            cloud: None,
+            credentials: None,
             endpoint,
         })
     }
@@ -166,6 +174,18 @@ impl HttpProvider {
             self.endpoint = format!("{} {}", self.endpoint, Value::Object(body.clone()));
         }
         Self { body, ..self }
+    }
+
+    /// Places the vendor in a cloud. Without a key, it uses the cloud's own credentials.
+    #[must_use]
+    pub fn with_cloud(mut self, cloud: Cloud) -> Self {
+        self.options.api_key = self.options.api_key.take().or_else(|| cloud.ambient_key());
+        if self.options.api_key.is_none() {
+            self.credentials = Some(cloud.credentials(self.options.wire, &self.base, &self.redactor));
+        }
+        // The projects of Vertex share a base URL, and their own models may share a name.
+        self.endpoint = format!("{} {}", self.endpoint, cloud.path(self.options.wire, ""));
+        Self { cloud: Some(cloud), ..self }
     }
 
     /// Sends a request until the vendor accepts its form, or no change is left that its refusal calls for.
@@ -227,19 +247,9 @@ impl HttpProvider {
         reader: Reader<'_>,
     ) -> Result<Completion, Rejected> {
         let (wire, on_delta) = (self.options.wire, reader.on_delta);
-        let started = Instant::now();
-        let first_token_deadline = started + self.options.first_token_timeout;
-        let sending = self.write(request, dialect)?.send();
         let (mut answer, sent_bytes) = (Answer::new(!request.tools.is_empty()), request.billed_bytes());
         answer.pass_on_usage(sent_bytes, on_delta);
-        let sent = timeout_at(first_token_deadline, sending).await;
-        let response = sent.map_err(|_| self.first_token_timeout_error())?.map_err(connection_error)?;
-        if !response.status().is_success() {
-            let (status, headers) = (response.status(), response.headers().clone());
-            let body = timeout_at(first_token_deadline, read_body(response, ERROR_BYTES_MAX)).await;
-            let body = String::from_utf8_lossy(&body.unwrap_or_default()).into_owned();
-            return Err(Rejected::new(error::from_response(status, &headers, &body), |_| body));
-        }
+        let (response, started) = self.exchange(|| self.write(request, dialect)).await?;
         if self.options.simulated {
             answer.cutting = Cutting::Never;
         } else if wire != Wire::Ollama && self.base.port() == Some(OLLAMA_PORT) {
@@ -253,20 +263,27 @@ impl HttpProvider {
         answer.finish(wire, request).map_err(|error| Rejected::new(error, |error| error.message.clone()))
     }
 
+    /// How a model of the cloud is asked for vectors, if not as the wire format has it.
+    fn embedder(&self, model: &str) -> Option<Embedder> {
+        self.cloud.as_ref()?.embedder(model)
+    }
+
     async fn vectors(&self, model: &str, texts: &[String]) -> Result<Embeddings, CallError> {
-        let wire = self.options.wire;
-        let deadline = Instant::now() + self.options.first_token_timeout;
-        let call =
-            self.post(model, &wire.embeddings_path(model), None)?.json(&wire.embeddings_body(model, texts));
-        let sent = timeout_at(deadline, call.send()).await;
-        let response = sent.map_err(|_| self.first_token_timeout_error())?.map_err(connection_error)?;
-        let (status, headers) = (response.status(), response.headers().clone());
-        let body = timeout_at(deadline, read_body(response, BODY_BYTES_MAX)).await;
-        let body = body.map_err(|_| self.first_token_timeout_error())?;
-        if !status.is_success() {
-            return Err(error::from_response(status, &headers, &String::from_utf8_lossy(&body)));
+        let (wire, embedder) = (self.options.wire, self.embedder(model));
+        let write = || self.write_texts(model, embedder.as_ref(), texts);
+        let (response, started) = self.exchange(write).await.map_err(|rejected| rejected.error)?;
+        let (headers, mut body) = (response.headers().clone(), Vec::new());
+        let reading = read_body(response, &mut body, VECTORS_BYTES_MAX + 1);
+        let read = timeout_at(started + self.options.first_token_timeout, reading).await;
+        read.map_err(|_| self.first_token_timeout_error())??;
+        if body.len() > VECTORS_BYTES_MAX {
+            let message = format!("the vectors are longer than {VECTORS_BYTES_MAX} bytes");
+            return Err(CallError::permanent("answer_too_large", message));
         }
-        wire.read_embeddings(&body, texts)
+        offload::offload(body.len(), || match &embedder {
+            Some(embedder) => embedder.read(&headers, &body, texts),
+            None => wire.read_embeddings(&body, texts),
+        })
     }
 
     /// Reads an answer to its end.
@@ -352,41 +369,6 @@ impl HttpProvider {
     }
 }
 
-/// Describes a failed connection.
-fn connection_error(error: reqwest::Error) -> CallError {
-    let code = if error.is_body() || error.is_decode() { "stream_broken" } else { "unreachable" };
-    let error = error.without_url();
-    let mut message = error.to_string();
-    let mut cause = std::error::Error::source(&error);
-    let mut unhealthy = !error.is_builder();
-    while let Some(error) = cause {
-        message = format!("{message}: {error}");
-        unhealthy &= !error.downcast_ref().is_some_and(is_local_shortage);
-        cause = error.source();
-    }
-    CallError::transient(code, message, unhealthy)
-}
-
-/// Whether this machine has run out of files or ports, which is no fault of the vendor.
-fn is_local_shortage(error: &std::io::Error) -> bool {
-    /// `ENFILE` and `EMFILE`, for which there is no stable kind.
-    const OUT_OF_FILES: [i32; 2] = [23, 24];
-    error.kind() == std::io::ErrorKind::AddrNotAvailable
-        || error.raw_os_error().is_some_and(|code| OUT_OF_FILES.contains(&code))
-}
-
-/// Reads a body up to a maximum size.
-async fn read_body(mut response: Response, bytes_max: usize) -> Vec<u8> {
-    let mut body = Vec::new();
-    while let Ok(Some(piece)) = response.chunk().await {
-        body.extend_from_slice(&piece[..piece.len().min(bytes_max - body.len())]);
-        if body.len() == bytes_max {
-            break;
-        }
-    }
-    body
-}
-
 /// Registers the secrets in a URL: its password and the values of its query, except Azure's version.
 fn learn_url(url: &Url, redactor: &Redactor) {
     if let Some(password) = url.password() {
@@ -422,6 +404,10 @@ impl Provider for HttpProvider {
 
     fn embed<'a>(&'a self, model: &'a str, texts: &'a [String]) -> EmbedFuture<'a> {
         Box::pin(async move { self.vectors(model, texts).await.map_err(|error| self.redacted(error)) })
+    }
+
+    fn batch_limits(&self, model: &str) -> BatchLimits {
+        self.embedder(model).as_ref().map(Embedder::limits).unwrap_or_default()
     }
 
     fn check(&self, request: &Request) -> Result<(), CallError> {

@@ -20,6 +20,7 @@
 mod answer;
 mod breaker;
 mod cache;
+mod cloud;
 mod delta;
 mod dialect;
 mod error;
@@ -48,6 +49,7 @@ use serde_json::Value;
 
 pub use breaker::{Breaker, BreakerOptions, BreakerState};
 pub use cache::{CacheOptions, CacheStatus, PendingEntry, Reuse, SharedFuture, SharedStore, SharedValue};
+pub use cloud::{Azure, Bedrock, Cloud, Vertex};
 pub use delta::{Delta, DeltaSink};
 pub use error::{blames_content, retry_after};
 pub use events::{Event, EventParser, StreamError};

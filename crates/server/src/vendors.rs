@@ -61,6 +61,9 @@ pub(crate) fn router(
             config::Provider {
                 wire: config::Wire::Openai,
                 base_url: vendor.base_url(),
+                bedrock: None,
+                vertex: None,
+                azure: None,
                 vendor: None,
                 api_key_env: None,
                 api_key_header: None,
@@ -84,20 +87,23 @@ pub(crate) fn router(
     }
     let mut providers = BTreeMap::new();
     for (name, provider) in configured {
-        let settings = provider.settings();
+        let (settings, cloud) = (provider.settings(), provider.cloud());
         let options = HttpOptions {
             wire: provider.wire.into(),
-            base_url: provider.base_url,
+            base_url: provider.url(),
             api_key: provider.api_key_env.as_deref().map(Secret::from_env),
             connect_timeout: Duration::from_millis(provider.connect_timeout_ms),
             first_token_timeout: Duration::from_millis(provider.first_token_timeout_ms),
             idle_timeout: Duration::from_millis(provider.idle_timeout_ms),
             simulated: provider.simulated,
         };
-        let http = HttpProvider::new(options, redactor.clone())
+        let mut http = HttpProvider::new(options, redactor.clone())
             .map_err(|error| StartError::Secret(format!("providers.{name}: {error}")))?
             .with_body(provider.body)
             .with_settings(settings);
+        if let Some(cloud) = cloud {
+            http = http.with_cloud(cloud);
+        }
         let breaker = BreakerOptions {
             threshold: provider.circuit_failures,
             window: Duration::from_secs(provider.circuit_window_seconds),

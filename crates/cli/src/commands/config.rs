@@ -23,7 +23,7 @@ use crate::{
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Write a configuration for vendors whose API keys are set, and for a local Ollama. Contains no keys.
+    /// Write a configuration for the vendors and clouds in the environment, and for a local Ollama. Contains no keys.
     Init {
         /// File to create; must not exist yet.
         #[arg(default_value = "orchestra.toml")]

@@ -1,18 +1,16 @@
 //! Writes requests: the body in the model's dialect, and what the settings add to it.
 
-use std::{collections::BTreeMap, convert::Infallible};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use offload::offload;
-use reqwest::{
-    Body, RequestBuilder,
-    header::{CONTENT_LENGTH, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue},
-};
+use reqwest::header::{HeaderMap, HeaderName, HeaderValue};
 use serde_json::{Map, Value};
 
-use super::HttpProvider;
+use super::{HttpProvider, exchange::Outgoing};
 use crate::{
     CallError, File, Header, Request, Secret, Settings, UNSUPPORTED_FILE,
+    cloud::Embedder,
     dialect::{Dialect, Target},
     message,
 };
@@ -66,6 +64,8 @@ impl HttpProvider {
             effort: model.and_then(|model| model.effort),
             prompt_cache: model.and_then(|model| model.prompt_cache).unwrap_or(self.settings.prompt_cache),
             prompt_cache_ttl: self.settings.prompt_cache_ttl,
+            refuses_pictures: model.is_some_and(|model| model.refuses_pictures),
+            refuses_pdfs: model.is_some_and(|model| model.refuses_pdfs),
         }
     }
 
@@ -88,70 +88,87 @@ impl HttpProvider {
                 file.media_type()
             ))
         };
-        match request.attachments().find_map(refusal) {
+        match request.required_files().find_map(refusal) {
             Some(message) => Err(CallError::permanent(UNSUPPORTED_FILE, message)),
             None => Ok(()),
         }
     }
 
-    /// A request for an answer. Its body is freed as soon as it is sent.
-    pub(super) fn write(&self, request: &Request, dialect: Dialect) -> Result<RequestBuilder, CallError> {
-        let wire = self.options.wire;
-        let call = self.post(&request.model, &wire.path(&request.model), wire.query())?;
-        let call = call.header("idempotency-key", dialect.idempotency_key(request));
-        let call = call.header(CONTENT_TYPE, "application/json");
-        let text_bytes = request.text_bytes();
-        Ok(offload(text_bytes, || {
+    /// A request for an answer.
+    pub(super) fn write(&self, request: &Request, dialect: Dialect) -> Result<Outgoing, CallError> {
+        let (wire, model, text_bytes) = (self.options.wire, request.model.as_str(), request.text_bytes());
+        let (version, body) = offload(text_bytes, || {
             let mut body = dialect.body(self.target(request), request);
-            if let Some(model) = self.settings.models.get(&request.model) {
+            if let Some(model) = self.settings.models.get(model) {
                 fill(&mut body, &model.body);
             }
             fill(&mut body, &self.body);
-            if request.attachments().next().is_none() {
-                // With room for escapes and structure, so that a long conversation is not copied while it grows.
-                let mut json = Vec::with_capacity(text_bytes + text_bytes / 4);
-                serde_json::to_writer(&mut json, &body).expect("a JSON value can be written to memory");
-                // The client would keep a body that it can clone until the response arrives, for redirects and retries.
-                return call.body(Body::wrap(Body::from(json)));
+            let version = self.cloud.as_ref().and_then(|cloud| cloud.adapt(wire, model, &mut body));
+            if request.attachments().next().is_some() {
+                return (version, message::splice(&body.to_string(), request.attachments()));
             }
-            let pieces = message::splice(&body.to_string(), request.attachments());
-            // Some gateways refuse a body of unknown length.
-            let call = call.header(CONTENT_LENGTH, pieces.iter().map(Bytes::len).sum::<usize>());
-            call.body(Body::wrap_stream(futures_util::stream::iter(
-                pieces.into_iter().map(Ok::<_, Infallible>),
-            )))
-        }))
+            // With room for escapes and structure, so that a long conversation is not copied while it grows.
+            let mut json = Vec::with_capacity(text_bytes + text_bytes / 4);
+            serde_json::to_writer(&mut json, &body).expect("a JSON value can be written to memory");
+            (version, vec![Bytes::from(json)])
+        });
+        let path = self.cloud.as_ref().map_or_else(|| wire.path(model), |cloud| cloud.path(wire, model));
+        let own = version.into_iter().chain([("idempotency-key", dialect.idempotency_key(request))]);
+        let mut outgoing = self.outgoing(model, &path, own.collect(), body)?;
+        if let Some((name, value)) = wire.query() {
+            outgoing.url.query_pairs_mut().append_pair(name, value);
+        }
+        Ok(outgoing)
     }
 
-    /// A request to a path of the vendor, with its key and the headers for a model.
-    pub(super) fn post(
+    /// A request for the vectors of texts.
+    pub(super) fn write_texts(
+        &self,
+        model: &str,
+        embedder: Option<&Embedder>,
+        texts: &[String],
+    ) -> Result<Outgoing, CallError> {
+        let wire = self.options.wire;
+        let (path, body) = match embedder {
+            Some(embedder) => (embedder.path.clone(), embedder.body(texts)),
+            None => (wire.embeddings_path(model), wire.embeddings_body(model, texts)),
+        };
+        self.outgoing(model, &path, Vec::new(), vec![Bytes::from(body.to_string())])
+    }
+
+    /// A request to a path of the vendor, with its `own` headers, the key, and the headers for a model.
+    fn outgoing(
         &self,
         model: &str,
         path: &str,
-        query: Option<(&str, &str)>,
-    ) -> Result<RequestBuilder, CallError> {
+        mut own: Vec<(&'static str, String)>,
+        body: Vec<Bytes>,
+    ) -> Result<Outgoing, CallError> {
         let mut url = self.base.clone();
         url.set_path(&format!("{}{path}", self.base.path().replace(MODEL_IN_PATH, model)));
-        if let Some((name, value)) = query {
-            url.query_pairs_mut().append_pair(name, value);
-        }
         let key = self.options.api_key.as_ref().map(|key| self.secret(key)).transpose()?;
-        let (key_header, mut headers) = (self.settings.key_header.as_deref(), HeaderMap::new());
-        for (name, value) in self.options.wire.headers(key.as_deref().filter(|_| key_header.is_none())) {
-            insert(&mut headers, name, &value)?;
+        let (wire, key_header) = (self.options.wire, self.settings.key_header.as_deref());
+        let usual_key = key.as_deref().filter(|_| key_header.is_none());
+        let usual = match &self.cloud {
+            Some(cloud) => usual_key.map(|key| cloud.key_headers(wire, key)).unwrap_or_default(),
+            None => wire.headers(usual_key),
+        };
+        own.push(("content-type", "application/json".to_owned()));
+        let mut headers = HeaderMap::new();
+        for (name, value) in own.iter().chain(&usual) {
+            insert(&mut headers, name, value)?;
         }
         if let Some((name, key)) = key_header.zip(key.as_deref()) {
             insert(&mut headers, name, key)?;
         }
-        let own = self.settings.models.get(model).into_iter().flat_map(|model| &model.headers);
-        for (name, header) in self.settings.headers.iter().chain(own) {
+        let of_model = self.settings.models.get(model).into_iter().flat_map(|model| &model.headers);
+        for (name, header) in self.settings.headers.iter().chain(of_model) {
             match header {
                 Header::Text(text) => insert(&mut headers, name, text)?,
                 Header::Secret(secret) => insert(&mut headers, name, &self.secret(secret)?)?,
             }
         }
-        // Appended, so that the credentials of the URL are sent too.
-        Ok(headers.iter().fold(self.client.post(url), |call, (name, value)| call.header(name, value)))
+        Ok(Outgoing { url, headers, body })
     }
 
     /// Reads a secret, and has it redacted from now on.

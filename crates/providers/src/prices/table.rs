@@ -10,6 +10,8 @@ use crate::{PromptCacheTtl, Settings, Usage};
 
 /// The table takes every host of this vendor for its API, but most are its customers' own servers.
 const HOSTING_VENDOR: &str = "modal";
+/// The prefixes of the ids with which Bedrock spreads calls over regions.
+const AWS_AREAS: [&str; 7] = ["global", "us", "eu", "apac", "au", "jp", "ca"];
 
 /// What decides the list prices of a provider.
 #[derive(Debug, Clone, Default)]
@@ -33,17 +35,28 @@ impl Billing {
         };
         let own = self.settings.models.get(model).map(|model| &model.body);
         let tier = own.into_iter().chain([&self.body]).find_map(|body| body.get("service_tier")?.as_str());
-        let entry = Entry {
+        let mut entries = names(vendor, model).into_iter().map(|name| Entry {
             vendor,
-            // Google names a model with or without this prefix.
-            model: model.strip_prefix("models/").unwrap_or(model).to_owned(),
+            model: name.to_owned(),
             service_tier: tier.map(str::to_owned),
             cache_ttl: self.settings.prompt_cache_ttl,
-        };
+        });
         // An entry without a price of tokens may be free, or billed by what nobody counts here.
         let tokens = Usage { tokens_in: 1_000, tokens_out: 1_000, ..Usage::default() };
-        entry.picousd(&tokens).is_some_and(|cost| cost > 0).then_some(entry)
+        entries.find(|entry| entry.picousd(&tokens).is_some_and(|cost| cost > 0))
     }
+}
+
+/// The names under which the table may have a model, the most exact first.
+fn names<'a>(vendor: &str, model: &'a str) -> Vec<&'a str> {
+    // The clouds also take the path of a resource, and ARNs.
+    let id = model.rsplit('/').next().unwrap_or(model);
+    let general = match vendor {
+        "google" => id.split_once('@').map(|(without_version, _)| without_version),
+        "aws" => id.split_once('.').filter(|(area, _)| AWS_AREAS.contains(area)).map(|(_, rest)| rest),
+        _ => return vec![model],
+    };
+    std::iter::once(id).chain(general).collect()
 }
 
 /// A model that the table has prices for.
@@ -149,6 +162,24 @@ mod tests {
             ("", None),
         ] {
             assert_eq!(vendor_at(url), vendor, "{url}");
+        }
+    }
+
+    #[test]
+    fn the_ids_of_the_clouds_have_prices() {
+        let profile = "arn:aws:bedrock:us-east-1:1:inference-profile/us.anthropic.claude-sonnet-5";
+        for (vendor, model, name) in [
+            ("aws", "global.anthropic.claude-sonnet-5", "global.anthropic.claude-sonnet-5"),
+            ("aws", profile, "us.anthropic.claude-sonnet-5"),
+            ("aws", "us.openai.gpt-5.5", "openai.gpt-5.5"),
+            ("aws", "amazon.titan-embed-text-v2:0", "amazon.titan-embed-text-v2:0"),
+            ("google", "claude-sonnet-4-5@20250929", "claude-sonnet-4-5@20250929"),
+            ("google", "publishers/google/models/gemini-2.5-flash@001", "gemini-2.5-flash"),
+            ("google", "models/gemini-2.5-flash", "gemini-2.5-flash"),
+            ("azure", "claude-sonnet-4-5", "claude-sonnet-4-5"),
+        ] {
+            let billing = Billing { vendor: Some(vendor.into()), ..Billing::default() };
+            assert_eq!(billing.entry(model).map(|entry| entry.model).as_deref(), Some(name), "{model}");
         }
     }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use providers::{Billing, PromptCache, PromptCacheTtl, Settings};
+use providers::{Azure, Bedrock, Billing, Cloud, PromptCache, PromptCacheTtl, Settings, Vertex};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -16,16 +16,27 @@ pub struct Provider {
     /// Wire format of its API.
     pub wire: Wire,
     /// Base URL, to which the wire format appends its paths: `chat/completions`, `messages`, `models/` or
-    /// `api/chat`. Its query is kept, and `{model}` in its path stands for the model's name.
+    /// `api/chat`. Its query is kept, and `{model}` in its path stands for the model's name. Required without
+    /// `bedrock`, `vertex` or `azure`. Default: the cloud's.
+    #[serde(default)]
     pub base_url: String,
+    /// Makes it a provider at Amazon Bedrock. Without `api_key_env`, it uses AWS's credentials.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bedrock: Option<Bedrock>,
+    /// Makes it a provider at Google's Vertex AI. Without `api_key_env`, it uses the application default credentials.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub vertex: Option<Vertex>,
+    /// Makes it a provider at Azure OpenAI or Microsoft Foundry. Without `api_key_env`, it uses Entra ID.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub azure: Option<Azure>,
     /// The vendor whose list prices apply to its models, such as `openai` for a proxy in front of OpenAI. A price in
-    /// `[prices]` has precedence. Default: the vendor whose own address `base_url` is, if any.
+    /// `[prices]` has precedence. Default: its cloud, or the vendor whose own address `base_url` is, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub vendor: Option<String>,
     /// Environment variable with the API key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub api_key_env: Option<String>,
-    /// Header that has the API key as it is, such as Azure's `api-key`. Default: that of the wire format.
+    /// Header that has the API key as it is, such as `api-key`. Default: that of the cloud or the wire format.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub api_key_header: Option<String>,
     /// Maximum concurrent calls. Default: 32.
@@ -41,7 +52,8 @@ pub struct Provider {
     /// Maximum milliseconds between two signs of life after the first. Default: 600,000.
     #[serde(default = "default_idle")]
     pub idle_timeout_ms: u64,
-    /// Failed calls within `circuit_window_seconds` that open the circuit breaker. Default: 5.
+    /// Failed calls within `circuit_window_seconds` that open the circuit breaker, if a trivial request then fails
+    /// too. Default: 5.
     #[serde(default = "default_circuit_failures")]
     pub circuit_failures: usize,
     /// Seconds over which `circuit_failures` are counted. Default: 60.
@@ -83,6 +95,24 @@ impl Provider {
         self.api_key_env.iter().chain(self.headers_env.values()).chain(own).map(String::as_str)
     }
 
+    fn clouds(&self) -> impl Iterator<Item = Cloud> {
+        let (bedrock, vertex, azure) = (self.bedrock.clone(), self.vertex.clone(), self.azure.clone());
+        [bedrock.map(Cloud::Bedrock), vertex.map(Cloud::Vertex), azure.map(Cloud::Azure)]
+            .into_iter()
+            .flatten()
+    }
+
+    /// The cloud that it is in, if any.
+    pub(crate) fn cloud(&self) -> Option<Cloud> {
+        self.clouds().next()
+    }
+
+    /// Its base URL, or else that of its cloud.
+    pub(crate) fn url(&self) -> String {
+        let cloud = self.cloud().filter(|_| self.base_url.is_empty());
+        cloud.map_or_else(|| self.base_url.clone(), |cloud| cloud.base_url(self.wire.into()))
+    }
+
     /// What its requests get besides the fields of `body`.
     pub(crate) fn settings(&self) -> Settings {
         Settings {
@@ -99,8 +129,27 @@ impl Provider {
         if self.simulated {
             return Billing::default();
         }
-        let (vendor, base_url) = (self.vendor.clone(), self.base_url.clone());
-        Billing { vendor, base_url, body: self.body.clone(), settings: self.settings() }
+        let vendor = self.vendor.clone().or_else(|| Some(self.cloud()?.vendor().to_owned()));
+        Billing { vendor, base_url: self.url(), body: self.body.clone(), settings: self.settings() }
+    }
+
+    /// Checks where its requests go, and as whose. An error begins with the name of the setting.
+    fn check_place(&self) -> Result<(), String> {
+        let (has_url, has_key) = (!self.base_url.is_empty(), self.api_key_env.is_some());
+        let clouds: Vec<Cloud> = self.clouds().collect();
+        match clouds.as_slice() {
+            [] if has_url => return Ok(()),
+            [] => return Err("base_url is missing: set it, or one of bedrock, vertex and azure".to_owned()),
+            [cloud] => cloud.check(self.wire.into(), has_url, has_key)?,
+            _ => return Err("bedrock, vertex and azure exclude each other; keep one".to_owned()),
+        }
+        let own = self.models.values().flat_map(|model| model.headers_env.keys());
+        if !has_key
+            && self.headers_env.keys().chain(own).any(|name| name.eq_ignore_ascii_case("authorization"))
+        {
+            return Err("headers_env: authorization has the cloud's credentials; use api_key_env".to_owned());
+        }
+        Ok(())
     }
 
     /// Checks what it adds to requests. An error begins with the name of the setting.
@@ -142,7 +191,9 @@ impl Provider {
             }
             providers::check_vendor(vendor).map_err(|error| format!("providers.{name}.vendor: {error}"))?;
         }
-        self.check_requests().map_err(|error| format!("providers.{name}.{error}"))
+        self.check_place()
+            .and_then(|()| self.check_requests())
+            .map_err(|error| format!("providers.{name}.{error}"))
     }
 }
 
@@ -231,5 +282,49 @@ impl Price {
             return Err(format!("prices.{name}: expected US dollars between 0 and 1e6"));
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::Config;
+
+    fn config(lines: &str) -> Config {
+        Config::parse(&format!("roles.default = ['p/m']\n[providers.p]\n{lines}")).unwrap()
+    }
+
+    #[test]
+    fn a_cloud_gives_the_address_and_the_prices() {
+        for (lines, url) in [
+            ("", "https://aiplatform.googleapis.com/v1/"),
+            ("base_url = 'http://gateway/v1/'", "http://gateway/v1/"),
+        ] {
+            let config = config(&format!("wire = 'gemini'\nvertex.project = 'acme'\n{lines}"));
+            config.check().unwrap();
+            let billing = config.providers["p"].billing();
+            assert_eq!((billing.base_url.as_str(), billing.vendor.as_deref()), (url, Some("google")));
+            assert_eq!(Config::parse(&config.print()).unwrap().providers, config.providers);
+        }
+    }
+
+    #[test]
+    fn settings_of_clouds_that_cannot_work_are_refused() {
+        for (lines, expected) in [
+            ("", "providers.p.base_url is missing"),
+            ("bedrock.region = 'a'\nazure.resource = 'a'", "exclude each other"),
+            ("bedrock.region = 'a.example/'", "providers.p.bedrock.region: expected a name"),
+            ("bedrock = {region = 'a', profile = 'a'}\napi_key_env = 'A'", "profile has no effect"),
+            (
+                "vertex.project = 'a'",
+                "providers.p.wire: expected one of anthropic, gemini, openai with vertex",
+            ),
+            ("azure = {}", "providers.p.azure.resource is missing"),
+            ("azure.resource = 'a'\nbase_url = 'http://a/'", "resource has no effect"),
+            ("azure.resource = 'a'\nheaders_env.Authorization = 'A'", "use api_key_env"),
+        ] {
+            let error =
+                config(&format!("wire = 'openai-responses'\n{lines}")).check().unwrap_err().to_string();
+            assert!(error.contains(expected), "{error}");
+        }
     }
 }

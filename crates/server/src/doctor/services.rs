@@ -8,16 +8,17 @@ use providers::{BreakerState, Caller, Link, Router};
 use telemetry::doctor::{CHECK_TIMEOUT, PROBE_TIMEOUT, Probe, reach};
 use tokio::{net::TcpStream, time::timeout};
 
-use crate::Config;
+use crate::{Config, config::Provider};
 
 /// The role under which the ledger counts the calls of a probe.
 const PROBE_ROLE: &str = "probe";
 
 pub(super) async fn check(config: &Config, gateway: &Gateway, probe: Probe<'_>) -> Vec<Finding> {
     let router = &*gateway.exporter.providers;
-    let (mut providers, mut probes) = (Vec::new(), Vec::new());
+    let (mut providers, mut clouds, mut probes) = (Vec::new(), Vec::new(), Vec::new());
     for (name, provider) in &config.providers {
-        providers.push(check_provider(router, name, &provider.base_url));
+        providers.push(check_provider(router, name, provider));
+        clouds.push(check_cloud(router, name, provider));
         if probe != Probe::None {
             probes.push(probe_provider(config, gateway, name, probe));
         }
@@ -27,8 +28,9 @@ pub(super) async fn check(config: &Config, gateway: &Gateway, probe: Probe<'_>) 
     let webhook = alerts.webhook.as_ref().and_then(|webhook| webhook.receiver().url(redactor).ok());
     let heartbeat = alerts.heartbeat.as_ref().and_then(|heartbeat| heartbeat.receiver().url(redactor).ok());
     let (webhook, heartbeat) = (webhook.as_deref(), heartbeat.as_deref());
-    let (providers, probes, webhook, heartbeat, logs, traces) = tokio::join!(
+    let (providers, clouds, probes, webhook, heartbeat, logs, traces) = tokio::join!(
         join_all(providers),
+        join_all(clouds),
         join_all(probes),
         check_receiver("webhook", "alerts.webhook.url", webhook),
         check_receiver("heartbeat", "alerts.heartbeat.url", heartbeat),
@@ -37,6 +39,7 @@ pub(super) async fn check(config: &Config, gateway: &Gateway, probe: Probe<'_>) 
     );
     providers
         .into_iter()
+        .chain(clouds.into_iter().flatten())
         .chain(probes)
         .chain([webhook, heartbeat, logs, traces].into_iter().flatten())
         .collect()
@@ -54,8 +57,8 @@ fn remedy(setting: &str) -> String {
     format!("start the service, or check {setting}, the firewall and the node's proxy variables")
 }
 
-async fn check_provider(router: &Router, name: &str, base_url: &str) -> Finding {
-    let reached = reach(base_url).await;
+async fn check_provider(router: &Router, name: &str, provider: &Provider) -> Finding {
+    let reached = reach(&provider.url()).await;
     let circuit = router.status().into_iter().find(|status| status.name == name).map(|status| status.breaker);
     let finding = match (reached, circuit) {
         (Err(error), _) => Finding::failed("provider", error, remedy(&format!("providers.{name}.base_url"))),
@@ -67,6 +70,27 @@ async fn check_provider(router: &Router, name: &str, base_url: &str) -> Finding 
         (Ok(detail), _) => Finding::ok("provider", detail + &crate::vendors::describe_prices(router, name)),
     };
     finding.about(name)
+}
+
+/// Gets the credentials of a provider that is in a cloud and has no key. That costs nothing.
+async fn check_cloud(router: &Router, name: &str, provider: &Provider) -> Option<Finding> {
+    const CHECK: &str = "cloud credentials";
+    let (cloud, url) = (provider.cloud().filter(|_| provider.api_key_env.is_none())?, provider.url());
+    let signing_in = cloud.sign_in(provider.wire.into(), &url, router.redactor());
+    let finding = match timeout(CHECK_TIMEOUT, signing_in).await {
+        Ok(Ok(())) => Finding::ok(CHECK, "the node has them"),
+        Ok(Err(error)) => Finding::failed(
+            CHECK,
+            error.message,
+            format!("give the node an identity in the cloud, or set providers.{name}.api_key_env"),
+        ),
+        Err(_) => Finding::warning(
+            CHECK,
+            format!("none within {CHECK_TIMEOUT:?}"),
+            "run `orchestra doctor --probe`, which waits longer and says what was tried",
+        ),
+    };
+    Some(finding.about(name))
 }
 
 /// Calls the first model that a role or agent memory has at a provider.
