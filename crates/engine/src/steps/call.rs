@@ -4,15 +4,15 @@ use std::{pin::pin, sync::Arc};
 
 use bytes::Bytes;
 use headroom::Intake;
-use machine::{Failure, Pause, Resolution};
+use machine::{Failure, Read as _, Resolution, ScopeKind};
 use tools::{Body, Caller, HttpRequest};
 use workflow::{HttpCall, McpCall};
 
 use super::task;
 use crate::{
-    job::Job,
+    job::{Job, StepRows},
     outbound,
-    outcome::{Plan, failed_with_pause, wait_ms},
+    outcome::{Plan, failed_with_pause},
     permits::{Line, Permit},
     texts,
 };
@@ -30,11 +30,27 @@ pub(super) async fn send_http(job: &Job, call: &HttpCall, permit: &mut Permit<'_
 
 pub(super) async fn call_mcp(job: &Job, call: &McpCall, permit: &mut Permit<'_>) -> Result<Plan, Failure> {
     let tools = &job.context.services.tools;
+    let Some(is_for_model) = job.read(|rows| Ok(is_result_of_tool(job, rows)))? else {
+        return Ok(Plan::Gone);
+    };
     let send = |caller, intake, arguments| async move {
-        tools.mcp(&caller, &intake, &call.server, &call.tool, arguments).await
+        if is_for_model {
+            tools.mcp_for_model(&caller, &intake, &call.server, &call.tool, arguments).await
+        } else {
+            tools.mcp(&caller, &intake, &call.server, &call.tool, arguments).await
+        }
     };
     job.holdings.lock().describe(MCP_COPIES, None);
     run_call(job, permit, texts::parsed(job, &call.arguments, "invalid_request"), send).await
+}
+
+/// Whether the step is the last of an agent's tool, so that a model reads its output, and no expression does.
+fn is_result_of_tool(job: &Job, rows: &StepRows<'_>) -> bool {
+    let step = job.work.step;
+    rows.view.scope(job.work.session, step.scope).is_some_and(|scope| {
+        let last = rows.definition.blocks.get(usize::from(scope.block)).and_then(|block| block.nodes.last());
+        matches!(scope.kind, ScopeKind::Call { .. }) && last == Some(&step.node)
+    })
 }
 
 /// Makes a call under the step's key, within its tenant's line, and so that a change of leader waits for it.
@@ -85,9 +101,8 @@ async fn http_request<'a>(job: &Job, call: &'a HttpCall) -> Result<Option<HttpRe
 fn call_outcome(output: Result<Bytes, tools::Error>) -> Plan {
     Plan::Resolved(output.map_or_else(
         |error| {
-            let wait_ms = wait_ms(error.retry_after);
-            let untried = error.code == providers::SECRET_STORE_UNAVAILABLE;
-            failed_with_pause(outbound::failure(error), Pause { wait_ms, untried })
+            let pause = outbound::pause(&error);
+            failed_with_pause(outbound::failure(error), pause)
         },
         Resolution::Completed,
     ))
