@@ -51,6 +51,12 @@ case ${1:-} in
     build
     crates/gateway/client-test/run.sh -k "*$ONLY*"
     ;;
+  clouds) ## Compares requests to mocks of Bedrock, Vertex and Azure with those of the makers' SDKs: ONLY=part-of-a-name.
+    build
+    programs=$(deploy/dev/python.sh clouds openai==3.80.0 anthropic==2.25.0 google-genai==3.13.0 google-auth==2.63.9 \
+      boto3==1.45.16 botocore==1.45.16 azure-identity==1.27.1 cryptography==51.0.1)
+    PATH=$programs:$PATH unittest crates/cli/cloud-test/test_clouds.py
+    ;;
   deploy) ## Checks the Compose files, and all that `deploy generate` writes, with Compose, Helm and systemd. Needs micromamba.
     build
     deploy/dev/deploy-test.sh

@@ -5,6 +5,7 @@ use std::{sync::Arc, time::Duration};
 use google_cloud_auth::credentials::{Builder, CacheableResource, Credentials};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 use super::{
     check_label,
@@ -95,8 +96,9 @@ impl Issuer {
         let kept = self.0.lock().take().filter(|_| !anew);
         let credentials = match kept {
             Some(credentials) => credentials,
-            None => offload::blocking(|| Builder::default().with_scopes([SCOPE]).build())
-                .map_err(|error| failure(causes(&error), false))?,
+            None => {
+                offload::blocking(|| builder().build()).map_err(|error| failure(causes(&error), false))?
+            }
         };
         let headers = credentials.headers(http::Extensions::new()).await;
         let headers = headers.map_err(|error| failure(causes(&error), error.is_transient()))?;
@@ -105,5 +107,16 @@ impl Issuer {
         };
         *self.0.lock() = Some(credentials);
         Ok(Issued::bearer(data, LIFETIME))
+    }
+}
+
+/// The library reads the project for quotas only from some kinds of files, and Google's other clients from all.
+fn builder() -> Builder {
+    let file = std::env::var_os("GOOGLE_APPLICATION_CREDENTIALS").and_then(|path| std::fs::read(path).ok());
+    let file: Value = file.and_then(|json| serde_json::from_slice(&json).ok()).unwrap_or_default();
+    let builder = Builder::default().with_scopes([SCOPE]);
+    match file["quota_project_id"].as_str() {
+        Some(project) => builder.with_quota_project_id(project),
+        None => builder,
     }
 }
