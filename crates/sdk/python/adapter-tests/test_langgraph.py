@@ -171,6 +171,34 @@ def test_the_store_searches_the_fields_that_are_indexed(client):
     assert [item.key for item in store.search(("ann",), offset=1, limit=1)] == ["food"]
 
 
+def test_the_store_searches_the_words_of_values(client):
+    store = OrchestraStore(client, "values")
+    value = {"note": {"lines": ["first\tsecond\nthird", "Grüße"]}, "vegan": True, "smoker": False, "age": 41}
+    store.put(("whole",), "k", value)
+    store.put(("part",), "k", value, index=["note"])
+
+    def found(label):
+        words = ["second", "third", "grüße", "vegan", "41", "smoker", "lines", "true"]
+        return [word for word in words if store.search((label,), query=word)]
+
+    assert found("part") == ["second", "third", "grüße"] and found("whole") == [*found("part"), "vegan", "41"]
+
+
+@pytest.mark.parametrize("count, padding", [(230, 0), (45, 60_000)])
+def test_a_search_of_the_store_goes_beyond_one_answer_of_the_node(count, padding, client):
+    store = OrchestraStore(client, f"many{count}")
+    store.put(("a",), "unrelated", {"text": "letter", "n": 0})
+    for number in range(count):
+        store.put(("a",), str(number), {"text": "parcel" + " late" * (number == 1) + " " * padding, "n": number})
+
+    def found(**options):
+        return [item.key for item in store.search(("a",), query="parcel late", **options)]
+
+    assert found(filter={"n": 0}) == ["0"] and found(filter={"n": {"$lt": 4}}) == ["1", "3", "2", "0"]
+    everything = found(limit=1000)
+    assert sorted(map(int, everything)) == list(range(count)) and found(offset=count - 5) == everything[-5:]
+
+
 def test_the_page_of_the_manual(node, capsys):
     page = (Path(__file__).parents[4] / "docs/guides/frameworks.md").read_text()
     blocks = re.findall(r"```python\n(.*?)```", page, re.DOTALL)

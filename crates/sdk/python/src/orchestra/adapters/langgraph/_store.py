@@ -1,8 +1,8 @@
 """The store.
 
 An item is a record with its value as JSON, under the key `LABEL.LABEL..KEY`: labels have no dots and are not empty.
-`NAMESPACE.text` has the text that searches look into, under the same key. `NAMESPACE.large` has what one record cannot
-hold, in pieces that the item's metadata names.
+`NAMESPACE.text` has the text that searches look into, under the same key, which is also in its metadata.
+`NAMESPACE.large` has what one record cannot hold, in pieces that the item's metadata names.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from __future__ import annotations
 import contextlib
 import json
 import uuid
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncIterator, Iterable, Iterator
 from datetime import datetime
 from typing import Any
 
@@ -41,6 +41,9 @@ _CONTENT_BYTES_MAX = 64 << 10
 # A character has up to four bytes.
 _PIECE_CHARS = _CONTENT_BYTES_MAX // 4
 _MATCHES_MAX = 100
+# A node ends its answer to a search after 2 MiB of records.
+_UNCUT_BYTES_MAX = 1 << 20
+_KEYS_AT_ONCE = 500
 
 
 class OrchestraStore(BaseStore):
@@ -97,10 +100,12 @@ class OrchestraStore(BaseStore):
     async def _put(self, op: PutOp) -> None:
         key = _key(op.namespace, op.key)
         old = await self._items.get(key)
+        text = ""
         if op.value is None:
             await self._items.delete([key])
         else:
             content = await to_json(dict(op.value))
+            text = "" if op.index is False else _searched_text(json.loads(content), op.index)
             metadata: dict[str, Any] = {"created_at": old.metadata.get("created_at", old.written_at)} if old else {}
             if len(content.encode()) > _CONTENT_BYTES_MAX:
                 content, *pieces = (
@@ -110,30 +115,63 @@ class OrchestraStore(BaseStore):
                 named = zip(_piece_keys(metadata), pieces, strict=True)
                 await self._large.write(NewRecord(key=name, content=piece) for name, piece in named)
             await self._items.write([NewRecord(key=key, content=content, metadata=metadata)])
-        if text := _searched_text(op):
-            await self._texts.write([NewRecord(key=key, content=text)])
+        if text:
+            await self._texts.write([NewRecord(key=key, content=text, metadata={"key": key})])
         elif old is not None:
             await self._texts.delete([key])
         await self._large.delete(_piece_keys(old.metadata) if old else ())
 
     async def _search(self, op: SearchOp) -> list[SearchItem]:
         found: list[SearchItem] = []
-        async for item, score in self._candidates(_prefix(op.namespace_prefix), op.query):
+        async for item, score in self._candidates(op):
+            if _passes(item, op):
+                found.append(SearchItem(item.namespace, item.key, item.value, item.created_at, item.updated_at, score))
             if len(found) >= op.offset + op.limit:
                 break
-            if item and all(_matches(item.value.get(name), wanted) for name, wanted in (op.filter or {}).items()):
-                found.append(SearchItem(item.namespace, item.key, item.value, item.created_at, item.updated_at, score))
-        return found[op.offset :]
+        return found[op.offset : op.offset + op.limit]
 
-    async def _candidates(self, prefix: str, query: str | None) -> AsyncIterator[tuple[Item | None, float | None]]:
-        if not query:
-            async for record in self._items.scan(prefix):
-                yield await self._item(record), None
+    async def _candidates(self, op: SearchOp) -> AsyncIterator[tuple[Item, float | None]]:
+        prefix = _prefix(op.namespace_prefix)
+        if not op.query:
+            async for item in self._scan(prefix):
+                yield item, None
             return
+        async for match in self._ranked(op, op.query, prefix):
+            if (found := await self._get(match.key)) is not None:
+                yield found, match.score
+
+    async def _scan(self, prefix: str) -> AsyncIterator[Item]:
+        async for record in self._items.scan(prefix):
+            if (item := await self._item(record)) is not None:
+                yield item
+
+    async def _ranked(self, op: SearchOp, query: str, prefix: str) -> AsyncIterator[Record]:
+        """The texts that match, best first. A node gives only its best, and cannot apply a filter. So if those are not
+        enough, it is asked about the other items that pass the filter, by their keys."""
+        best, is_cut = await self._best(query, prefix)
+        for match in best:
+            yield match
+        if not is_cut:
+            return
+        passing = {_key(item.namespace, item.key) async for item in self._scan(prefix) if _passes(item, op)}
+        keys, rest = sorted(passing - {match.key for match in best}), []
+        for start in range(0, len(keys), _KEYS_AT_ONCE):
+            left, count, is_cut = set(keys[start : start + _KEYS_AT_ONCE]), 0, True
+            while left and is_cut and count < op.offset + op.limit:
+                best, is_cut = await self._best(query, prefix, {"key": sorted(left)})
+                left -= {match.key for match in best}
+                count += len(best)
+                rest += best
+        for match in sorted(rest, key=lambda one: (one.score, datetime.fromisoformat(one.written_at)), reverse=True):
+            yield match
+
+    async def _best(self, query: str, prefix: str, metadata: dict[str, Any] | None = None) -> tuple[list[Record], bool]:
+        """The best matches, and whether there may be more."""
+        memory, best = self._client.aio.memory, []
         with contextlib.suppress(NotFound):
-            matches = await self._client.aio.memory.search(self._texts.name, query, prefix=prefix, limit=_MATCHES_MAX)
-            for match in matches.records:
-                yield await self._get(match.key), match.score
+            found = await memory.search(self._texts.name, query, prefix=prefix, metadata=metadata, limit=_MATCHES_MAX)
+            best = found.records
+        return best, len(best) == _MATCHES_MAX or sum(len(one.content.encode()) for one in best) > _UNCUT_BYTES_MAX
 
     async def _namespaces(self, op: ListNamespacesOp) -> list[tuple[str, ...]]:
         paths = {tuple(record.key.partition("..")[0].split(".")) async for record in self._items.scan("")}
@@ -156,11 +194,32 @@ def _piece_keys(metadata: Any) -> list[str]:
     return [f"{metadata['large']}/{number}" for number in range(metadata.get("pieces", 0))]
 
 
-def _searched_text(op: PutOp) -> str:
-    if op.value is None or op.index is False:
-        return ""
-    texts = (text for path in op.index or ["$"] for text in get_text_at_path(dict(op.value), path))
-    return cut("\n".join(texts), _CONTENT_BYTES_MAX)
+def _searched_text(value: dict[str, Any], paths: list[str] | None) -> str:
+    fields = [_decoded(text) for path in paths for text in get_text_at_path(value, path)] if paths else [value]
+    return cut("\n".join(_texts(fields)), _CONTENT_BYTES_MAX)
+
+
+def _decoded(text: str) -> object:
+    """LangGraph gives a list or an object as JSON, in which an escape such as that of a line break joins a word."""
+    with contextlib.suppress(ValueError, RecursionError):
+        return json.loads(text) if text.startswith(("[", "{")) else text
+    return text
+
+
+def _texts(value: object) -> Iterator[str]:
+    """Names of fields are left out, or they would find every item. But a flag that is set says only its name."""
+    if isinstance(value, dict):
+        for name, member in value.items():
+            yield from _texts(name if member is True else member)
+    elif isinstance(value, list):
+        for member in value:
+            yield from _texts(member)
+    elif value is not None and value != "" and not isinstance(value, bool):
+        yield str(value)
+
+
+def _passes(item: Item, op: SearchOp) -> bool:
+    return all(_matches(item.value.get(name), wanted) for name, wanted in (op.filter or {}).items())
 
 
 def _matches(value: object, wanted: object) -> bool:
