@@ -1,6 +1,7 @@
 """Results of tools and models as JSON that names their classes, for frameworks that do not declare them.
 
 Saved data never makes a worker import anything. It chooses among the loaded models, dataclasses and `LEAVES`.
+A class that merely has a schema for Pydantic is not among them: validating an `ImportString` imports what it is given.
 """
 
 from __future__ import annotations
@@ -8,24 +9,46 @@ from __future__ import annotations
 import base64
 import dataclasses
 import math
+import re
 import sys
+from collections import deque
 from collections.abc import Callable, Iterator
-from datetime import date, time, timedelta
+from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from enum import Enum
+from fractions import Fraction
 from functools import cache, reduce
+from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
 from pathlib import PurePath
+from types import MappingProxyType, SimpleNamespace
 from typing import Any
 from uuid import UUID
+from zoneinfo import ZoneInfo
 
-from pydantic import BaseModel, TypeAdapter
+from pydantic import AnyUrl, BaseModel, ByteSize, NameEmail, Secret, SecretBytes, SecretStr, TypeAdapter
+from pydantic.networks import _BaseMultiHostUrl
+from pydantic_core import MultiHostUrl, TzInfo, Url
 
 from ..failure import TaskFailed
 
 _CLASS = "$class"
-_BASES: tuple[type, ...] = (str, list, dict)
+_BASES: tuple[type, ...] = (str, list, dict, int, float, bytes)
 _COLLECTIONS = (tuple, set, frozenset)
-LEAVES: tuple[type, ...] = (date, time, timedelta, Decimal, Enum, PurePath, UUID)
+_TIMES = (datetime, date, time, timedelta)
+_URLS = (AnyUrl, _BaseMultiHostUrl, Url, MultiHostUrl)
+_ADDRESSES = (IPv4Address, IPv4Network, IPv6Address, IPv6Network)
+# Their constructors take their `str`.
+_TEXTS = (*_URLS, *_ADDRESSES, ByteSize, Decimal, Fraction, PurePath, UUID, ZoneInfo, complex)
+# The arguments from which their constructors make them again.
+_ARGUMENTS: dict[type, Callable[[Any], list[Any]]] = {
+    NameEmail: lambda address: [address.name, address.email],
+    re.Pattern: lambda pattern: [pattern.pattern, pattern.flags],
+    range: lambda numbers: [numbers.start, numbers.stop, numbers.step],
+    timezone: lambda zone: [zone.utcoffset(None)],
+    bytearray: lambda data: [bytes(data)],
+    deque: lambda queue: [list(queue), queue.maxlen],
+}
+LEAVES: tuple[type, ...] = (*_TIMES, *_TEXTS, Enum)
 _EMPTY = (list, dict)
 _INTEGERS = range(-(1 << 63), 1 << 64)
 _adapter: Callable[[type], TypeAdapter[Any]] = cache(TypeAdapter)
@@ -35,8 +58,13 @@ class Unsavable(TaskFailed):
     def __init__(self, kind: type) -> None:
         text = (
             f"a result has a value of the type {kind.__qualname__}, which cannot be saved; "
-            "expected JSON, bytes, Pydantic models, or dataclasses and enums that are defined in a module"
+            "expected JSON, bytes, Pydantic models with the usual types of fields, or dataclasses of a module"
         )
+        if issubclass(kind, Secret | SecretStr | SecretBytes):
+            text = (
+                f"a result has a {kind.__qualname__}, which is not saved because the session's events would show it; "
+                "return a name under which the secret can be fetched"
+            )
         super().__init__(text, code="malformed_output", permanent=True)
 
 
@@ -53,15 +81,31 @@ def dump(value: Any) -> Any:
         return {key: dump(member) for key, member in value.items()}
     # A subclass such as `defaultdict` comes back as its base, because its constructor is unknown.
     for base in _BASES:
-        if isinstance(value, base) and kind is not base and not isinstance(value, Enum):
+        if isinstance(value, base) and kind is not base and not isinstance(value, LEAVES):
             return dump(base(value))
+    if kind is MappingProxyType:
+        return dump(dict(value))
+    if kind is TzInfo:
+        return dump(timezone(value.utcoffset(None)))
+    if isinstance(value, _TIMES) and not isinstance(value, Enum):
+        return _dump_time(value)
     name = name_of(kind)
     if find(name) is None:
         raise Unsavable(kind)
     return {_CLASS: name, "value": _content(value)}
 
 
+def _dump_time(value: Any) -> Any:
+    kind = next(base for base in _TIMES if isinstance(value, base))
+    saved = {_CLASS: name_of(kind), "value": _adapter(kind).dump_python(value, mode="json")}
+    # With only its offset, a time would not follow daylight saving.
+    zone = value.tzinfo.key if kind is datetime and isinstance(value.tzinfo, ZoneInfo) else None
+    return {**saved, "zone": zone} if zone else saved
+
+
 def _content(value: Any) -> Any:
+    if isinstance(value, Enum):
+        return dump(value.value)
     if isinstance(value, BaseModel):
         fields = {**vars(value), **(value.model_extra or {})}
         # What the class would fill in by itself is left out: that is most of a message.
@@ -72,8 +116,12 @@ def _content(value: Any) -> Any:
         return [[dump(key), dump(member)] for key, member in value.items()]
     if type(value) in _COLLECTIONS or (isinstance(value, tuple) and hasattr(value, "_make")):
         return dump(list(value))
-    if isinstance(value, LEAVES):
-        return _adapter(type(value)).dump_python(value, mode="json")
+    if isinstance(value, _TEXTS):
+        return str(value)
+    if type(value) in _ARGUMENTS:
+        return dump(_ARGUMENTS[type(value)](value))
+    if type(value) is SimpleNamespace:
+        return dump(vars(value))
     if type(value) is bytes:
         return base64.b64encode(value).decode()
     if type(value) in (int, float):
@@ -104,7 +152,10 @@ def load(saved: Any) -> Any:
         return saved
     if _CLASS not in saved:
         return {key: load(member) for key, member in saved.items()}
-    kind, content = find(saved[_CLASS]) or object, load(saved["value"])
+    kind: Any = find(saved[_CLASS]) or object
+    content = load(saved["value"])
+    if issubclass(kind, (Enum, *_TEXTS)):
+        return kind(content)
     if issubclass(kind, BaseModel):
         # Pydantic would spend a tenth of a millisecond on the signature of each of these factories.
         factories: dict[str, Any] = {name: field.default_factory for name, field in kind.model_fields.items()}
@@ -116,8 +167,13 @@ def load(saved: Any) -> Any:
         for name, field in content.items():
             object.__setattr__(built, name, field)
         return built
-    if issubclass(kind, LEAVES):
-        return _adapter(kind).validate_python(content)
+    if issubclass(kind, _TIMES):
+        moment = _adapter(kind).validate_python(content)
+        return moment.astimezone(ZoneInfo(saved["zone"])) if "zone" in saved else moment
+    if kind in _ARGUMENTS:
+        return (re.compile if kind is re.Pattern else kind)(*content)
+    if kind is SimpleNamespace:
+        return SimpleNamespace(**content)
     if kind is bytes:
         return base64.b64decode(content)
     if kind in (int, float, dict) or issubclass(kind, _COLLECTIONS):
@@ -135,12 +191,12 @@ def find(name: str) -> type | None:
     found = reduce(lambda owner, member: getattr(owner, member, None), path.split("."), sys.modules.get(module))
     if isinstance(found, type):
         return found
-    # A generic model, or one that a function has defined.
-    return next((kind for kind in _with_subclasses(BaseModel) if name_of(kind) == name), None)
+    # A generic model, or a model or an enum that a function has defined.
+    return next((kind for base in (BaseModel, Enum) for kind in _with_subclasses(base) if name_of(kind) == name), None)
 
 
 def _with_subclasses(kind: type[object]) -> Iterator[type]:
     """Newest first."""
-    for subclass in reversed(kind.__subclasses__()):
+    for subclass in reversed(type.__subclasses__(kind)):
         yield from _with_subclasses(subclass)
     yield kind
