@@ -12,7 +12,7 @@ import harness
 
 from orchestra import Worker
 
-FRAMEWORKS = ["pydantic_ai", "openai_agents", "langchain"]
+FRAMEWORKS = ["pydantic_ai", "openai_agents", "langchain", "google_adk"]
 LIMIT = harness.LIMIT
 
 

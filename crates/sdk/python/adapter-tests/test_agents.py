@@ -48,6 +48,8 @@ def test_parts_show_the_conversation(framework, node, client, vendor):
     asked, tool, answered = (event["data"] for event in kit.saved(client, session) if event["data"].get("kind"))
     assert asked["name"].startswith("model:desk")
     assert (asked["report"]["provider"], asked["report"]["model"]) == ("openai", MODEL)
+    # ADK adds a sentence about the agent's name.
+    asked["input"][0]["content"] = asked["input"][0]["content"].partition("\n\nYou are an agent.")[0]
     assert asked["input"] == [{"role": "system", "content": "Be brief."}, {"role": "user", "content": prompt}]
     (call,) = asked["output"]["tool_calls"]
     assert (call["name"], call["arguments"]) == ("lookup", {"key": "a"})

@@ -89,6 +89,31 @@ def langchain(timeout):
     return run
 
 
+def google_adk(timeout):
+    from google.adk.agents import Agent
+    from google.adk.tools import ToolContext
+
+    desk = kit.desk("google_adk")
+
+    def buy(tool_context: ToolContext, item: str) -> str:
+        # ADK copies the state of a session, so it cannot hold a lock.
+        cart = Cart(tool_context.state["items"], tool_context.state["total"])
+        try:
+            return add(cart, item)
+        finally:
+            tool_context.state["total"] = len(cart.items)
+
+    tools = [buy, desk.confirmed_refund]
+    agent = Agent(name="shop", model=MODEL, tools=tools, on_tool_error_callback=desk.tell_the_error)
+
+    async def run(prompt, cart):
+        events, state = await desk.play(prompt, agent, state={"items": [], "total": 0}, approval_timeout=timeout)
+        vars(cart).update(state)
+        return desk.text_of(events[-1])
+
+    return run
+
+
 @pytest.mark.parametrize("framework", kit.FRAMEWORKS)
 def test_a_context_is_the_same_after_an_approval_that_nobody_gave(framework, node, client, vendor):
     run = globals()[framework](timeout=0.01)

@@ -77,6 +77,14 @@ def langchain(name, limit):
     return run
 
 
+def google_adk(name, limit):
+    from google.adk.agents import Agent
+    from google.adk.tools import FunctionTool
+
+    agent = Agent(name=name, model=MODEL, tools=[FunctionTool(pay, require_confirmation=lambda euros: euros > limit)])
+    return lambda prompt: kit.desk("google_adk").run(prompt, agent)
+
+
 def release(framework, url, queue, limit=0, name="desk"):
     """A worker whose agent asks before it pays more than `limit`."""
     return kit.worker_of(url, queue, globals()[framework](name, limit))
@@ -148,6 +156,8 @@ def test_a_renamed_agent_repeats_nothing_and_the_old_code_goes_on(framework, nod
 
 
 def test_tasks_that_release_0_4_began_go_on(framework, node, client, vendor, tmp_path):
+    if framework == "google_adk":
+        pytest.skip("release 0.4 has no such adapter")
     export = f"git archive {RELEASE_0_4}:crates/sdk/python/src | tar -x -C {tmp_path}"
     subprocess.run(export, shell=True, check=True, cwd=os.path.join(os.path.dirname(__file__), "../../../.."))
     environment = {**os.environ, "PYTHONPATH": f"{tmp_path}:{os.environ['PYTHONPATH']}"}

@@ -87,7 +87,21 @@ async def with_langchain(prompt):
     await agent("desk", [delegate], screen).ainvoke({"messages": prompt})
 
 
-@pytest.mark.parametrize("run", [with_openai_agents, with_pydantic_ai, with_langchain])
+async def with_google_adk(prompt):
+    from google.adk.agents import Agent
+
+    run = kit.desk("google_adk").run
+
+    async def delegate(input: str) -> str:
+        return await run(input, Agent(name="expert", model=MODEL))
+
+    async def screen(callback_context):
+        await run(VERDICT, Agent(name="screen", model=MODEL))
+
+    await run(prompt, Agent(name="desk", model=MODEL, tools=[delegate], before_agent_callback=screen))
+
+
+@pytest.mark.parametrize("run", [with_openai_agents, with_pydantic_ai, with_langchain, with_google_adk])
 def test_a_guardrail_is_not_heard_but_a_sub_agent_is(run, vendor):
     prompt = script([["delegate", {"input": script("on Monday")}]], "it ships")
     (kind, name, _), *rest = said(lambda: run(prompt))

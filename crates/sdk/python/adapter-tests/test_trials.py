@@ -63,6 +63,16 @@ def with_web_search(framework):
     if framework == "pydantic_ai":
         agent = Agent(f"openai-responses:{MODEL}", name="a", capabilities=[WebSearch(), OrchestraDurability()])
         return agent.run
+    if framework == "google_adk":
+        from google.adk.agents import Agent as AdkAgent
+        from google.genai import types
+
+        def offer_search(callback_context, llm_request):
+            # ADK's own tool for this takes only Gemini.
+            llm_request.config.tools = [types.Tool(google_search=types.GoogleSearch())]
+
+        searcher = AdkAgent(name="a", model=MODEL, before_model_callback=offer_search)
+        return lambda prompt: kit.desk(framework).run(prompt, searcher)
     agent = create_agent(kit.desk(framework).model, [{"type": "web_search"}], middleware=[OrchestraMiddleware()])
     return lambda prompt: agent.ainvoke({"messages": prompt})
 
@@ -74,8 +84,9 @@ def test_a_trial_offers_a_tool_of_the_vendor_only_if_that_is_live(framework, ven
     async def handler(task):
         await run(script())
 
-    assert "`web_search` was not run" in play(handler, original=[])[0].failure.message
-    assert play(handler, original=[], live=["web_search"])[0].failure.code != "not_recorded"
+    name = "google_search" if framework == "google_adk" else "web_search"
+    assert f"`{name}` was not run" in play(handler, original=[])[0].failure.message
+    assert play(handler, original=[], live=[name])[0].failure.code != "not_recorded"
 
 
 def test_a_trial_of_a_graph_begins_where_its_original_did_and_leaves_the_thread_alone():

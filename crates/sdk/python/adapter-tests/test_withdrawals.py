@@ -49,6 +49,10 @@ def with_langchain(prompt):
     return invoke(kit.desk("langchain").desk, {"messages": prompt}, approval_by="finance")
 
 
+def with_google_adk(prompt):
+    return kit.desk("google_adk").run(prompt, approval_by="finance")
+
+
 def with_graph(_):
     def confirm(_):
         return {"log": [interrupt("sure?")]}
@@ -56,7 +60,7 @@ def with_graph(_):
     return run_graph(chain(Log, confirm), {"log": []}, approval_by="finance")
 
 
-@pytest.mark.parametrize("agent", [with_pydantic_ai, with_openai_agents, with_langchain, with_graph])
+@pytest.mark.parametrize("agent", [with_pydantic_ai, with_openai_agents, with_langchain, with_google_adk, with_graph])
 def test_an_approval_asks_for_a_role(agent, vendor):
     async def handler(_):
         await agent(script([refund("1")]))

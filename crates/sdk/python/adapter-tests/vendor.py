@@ -69,7 +69,7 @@ class Vendor(ThreadingHTTPServer):
         with self.lock:
             self.model_calls[model, name] += 1
         if turn == len(script):
-            return " ".join(text_of(results[id]) for id in sorted(results)), []
+            return " ".join(unwrapped(text_of(results[id])) for id in sorted(results)), []
         if isinstance(script[turn], str):
             return script[turn], []
         return "", [(f"{name}-{index}", tool, json.dumps(given)) for index, (tool, given) in enumerate(script[turn])]
@@ -77,6 +77,12 @@ class Vendor(ThreadingHTTPServer):
 
 def text_of(content):
     return content if isinstance(content, str) else "".join(part["text"] for part in content)
+
+
+def unwrapped(result):
+    """Google's ADK sends every result as an object."""
+    is_wrapped = result.startswith(('{"result": "', '{"error": "', '{"notice": "'))
+    return "".join(map(str, json.loads(result).values())) if is_wrapped else result
 
 
 class Handler(BaseHTTPRequestHandler):

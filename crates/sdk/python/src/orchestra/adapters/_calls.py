@@ -5,11 +5,12 @@ The names of the parts, and the form of their results, are stored. Running sessi
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import functools
 import json
 import secrets
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iterable, Iterator, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass, replace
 from typing import Any, TypeVar
@@ -113,6 +114,28 @@ class _Opaque:
 
     async def run(self) -> Any:
         return await self._work()
+
+
+class Relay:
+    """Runs a part as a task of its own, so that its caller can get events while the model writes."""
+
+    def __init__(self) -> None:
+        self._events: asyncio.Queue[Any] = asyncio.Queue()
+        self.put = self._events.put_nowait
+        self.count = 0
+        """Of the events that were passed on."""
+        self.result: Any = None
+
+    async def run(self, call: Coroutine[Any, Any, Any]) -> AsyncGenerator[Any, None]:
+        part = asyncio.create_task(call)
+        part.add_done_callback(lambda _: self.put(None))
+        try:
+            while (event := await self._events.get()) is not None:
+                self.count += 1
+                yield event
+        finally:
+            part.cancel()
+        self.result = await part
 
 
 def wrap(owner: object, name: str, wrapper: Callable[[Callable[..., Any]], Callable[..., Any]]) -> None:

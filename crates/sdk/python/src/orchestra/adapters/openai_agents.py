@@ -6,7 +6,6 @@ not replaced: their methods are wrapped in place, once, by functions that do not
 
 from __future__ import annotations
 
-import asyncio
 import functools
 import inspect
 import json
@@ -30,10 +29,12 @@ from ..failure import TaskFailed
 from ..options import Part, Usage
 from ..task import Task, current_task
 from ..transcript import hiding
-from . import _approvals, _calls, _changes, _objects, _openai_events, _openai_turns
+from . import _approvals, _calls, _changes, _objects, _openai_events, _openai_mcp, _openai_turns
 from ._calls import wrap
 
 __all__ = ["OrchestraRunner", "decide"]
+
+_openai_mcp.install()
 
 _Function = Callable[..., Any]
 _RESPONSE_FIELDS = ("response_id", "request_id", "raw_usage", "checkpoint_reason", "end_turn")
@@ -366,7 +367,7 @@ def _get_response(model: Model, get: _Function) -> _Function:
 
 def _stream_response(model: Model, stream: _Function) -> _Function:
     async def events(task: Task, args: Any, options: Any) -> AsyncIterator[Any]:
-        live: asyncio.Queue[Any] = asyncio.Queue()
+        live = _calls.Relay()
 
         async def answer() -> _calls.Answer:
             last, items, kept = None, [], _openai_events.Kept()
@@ -374,25 +375,17 @@ def _stream_response(model: Model, stream: _Function) -> _Function:
                 async for last in written:
                     kept.add(last)
                     if _is_live.get():
-                        live.put_nowait(last)
+                        live.put(last)
                     if last.type == "response.output_text.delta":
                         _calls.stream_text(last.delta)
                     elif last.type == "response.output_item.done":
                         items.append(last.item)
             return _streamed_answer(model, last, items, kept.events)
 
-        # The part is a task of its own, so that the caller can get the events while the model writes.
-        part = asyncio.create_task(_call_model(task, answer, *args, **options))
-        part.add_done_callback(lambda _: live.put_nowait(None))
-        is_live = False
-        try:
-            while (event := await live.get()) is not None:
-                is_live = True
+        async with aclosing(live.run(_call_model(task, answer, *args, **options))) as early:
+            async for event in early:
                 yield event
-        finally:
-            part.cancel()
-        saved = await part
-        for event in () if is_live else _replayed_events(saved):
+        for event in () if live.count else _replayed_events(live.result):
             yield event
 
     def stream_response(*args: Any, **options: Any) -> Any:
