@@ -96,6 +96,7 @@ def play(handler, saved=()):
         outcome = await run.go()
         await run.close()
         assert outcome.output_json, run.error or outcome
+        assert {result.name for result in saved} - {call.stored for call in run.calls} <= {"#format"}, "none is skipped"
         return json.loads(outcome.output_json), run.saved
 
     return asyncio.run(go())
