@@ -95,6 +95,7 @@ impl Secrets {
 
     /// Stops looking for a token that was replaced long ago. Each one slows all outputs down.
     pub(crate) fn forget(&self, value: &str) {
+        self.redactor.forget(value);
         let spellings = spellings_of(value);
         Arc::make_mut(&mut self.spellings.lock().0).retain(|spelling| !spellings.contains(spelling));
     }
