@@ -66,6 +66,7 @@ pub use router::{
 pub use secrets::{RedactedObject, Redactor, Secret};
 pub use settings::{Effort, Header, ModelSettings, PromptCache, PromptCacheTtl, Settings, check_header};
 pub use supervisor::Supervisor;
+pub use surrogates::mended_json;
 pub use wire::Wire;
 
 /// The failure code of a call that was not made, because the store of its secret is unavailable. It is no attempt.

@@ -71,7 +71,8 @@ pub(crate) fn mend(value: &mut Value) {
 }
 
 /// JSON with U+FFFD for the escapes of halves that are no pair.
-pub(crate) fn mended_json(json: &str) -> Cow<'_, str> {
+#[must_use]
+pub fn mended_json(json: &str) -> Cow<'_, str> {
     with_stand_ins(json).map_or(Cow::Borrowed(json), |json| Cow::Owned(mended(&json)))
 }
 
