@@ -210,10 +210,10 @@ impl Dialect {
 
     fn changes(self) -> impl Iterator<Item = Change> {
         let mut left = self;
-        REMEDIES.into_iter().map(|(change, _)| change).chain(LAST_RESORTS).filter_map(move |change| {
+        REMEDIES.into_iter().map(|(change, _)| change).chain(LAST_RESORTS).filter(move |&change| {
             let is_first = left.has(change);
             left = left.without(change);
-            is_first.then_some(change)
+            is_first
         })
     }
 
