@@ -853,8 +853,9 @@ definitions:
       `..`. In the URL, `query` and `headers`, a boolean is `true` or `false`.
 
       The output is `{status, headers, body}`. By its `Content-Type`, the body is JSON, a string or a file object; an
-      empty one is null. Text that is not UTF-8 is a file, and so is a compressed body, so do not set `Accept-Encoding`.
-      JSON that is invalid, or has an integer beyond 64 bits, is a string.
+      empty one is null. Text is read in its `charset`, and is a file if it is invalid there. `gzip` and `deflate` are
+      unpacked, but asked for only if `headers` has `Accept-Encoding`; another compression fails with
+      `malformed_output`. JSON that is invalid, or has an integer beyond 64 bits, is a string.
 
       Up to five redirects are followed, to allowed hosts only. Another host gets neither the secret nor `headers`,
       except `Accept`, `Content-Type` and `Idempotency-Key`.
@@ -900,7 +901,8 @@ definitions:
     description: >-
       Calls a tool of an MCP server, which either `server` or `queue` names. The output is the result's structured
       content, or else its text. Pictures, audio and binary resources are file objects, and several parts make a list.
-      Protocol 2026-07-28 is tried first, and then the handshake of earlier revisions.
+      Text that does not repeat a structured object is added to it as `_text`. Protocol 2026-07-28 is tried first, and
+      then the handshake of earlier revisions.
     type: object
     additionalProperties: false
     required: [tool]

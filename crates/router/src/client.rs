@@ -10,7 +10,7 @@ pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Without `authorities` for the nodes' certificates, those of the system are trusted.
 pub(crate) fn http_client(authorities: Option<Arc<Authorities>>) -> Result<Client, String> {
     // Bodies pass as they are, in the encoding that the client has asked for.
-    let http = Client::builder().connect_timeout(CONNECT_TIMEOUT).no_gzip().no_deflate();
+    let http = Client::builder().connect_timeout(CONNECT_TIMEOUT).no_decompression();
     // Redirects concern the client, and nodes are never behind the proxy of the environment.
     let mut http = http.redirect(redirect::Policy::none()).no_proxy();
     if let Some(authorities) = authorities {
