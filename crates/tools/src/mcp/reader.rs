@@ -1,6 +1,6 @@
 //! Reads a server's messages from a response, and the result of a tool only as fast as there is memory for it.
 
-use std::sync::Arc;
+use std::{borrow::Cow, sync::Arc};
 
 use futures_util::stream::{self, BoxStream, StreamExt as _};
 use headroom::Intake;
@@ -113,13 +113,19 @@ impl Reader {
         Ok(events)
     }
 
-    /// A page of tools as the library can read it. Only then does it learn which arguments to repeat in headers.
+    /// A message as the library can read it; `None` if it needs no change.
+    ///
+    /// The library drops one with half a character, as of a text that was cut in JavaScript. And only from a page of
+    /// tools without slips does it learn which arguments to repeat in headers.
     fn mended(&self, json: &[u8]) -> Option<String> {
-        let Question::List = self.question else { return None };
         offload(json.len(), || {
-            let mut message: Value = serde_json::from_slice(json).ok()?;
-            list::mend(message.get_mut("result")?);
-            Some(message.to_string())
+            let json = providers::mended_json(str::from_utf8(json).ok()?);
+            if matches!(self.question, Question::List) {
+                let mut message: Value = serde_json::from_str(&json).ok()?;
+                list::mend(message.get_mut("result")?);
+                return Some(message.to_string());
+            }
+            if let Cow::Owned(json) = json { Some(json) } else { None }
         })
     }
 

@@ -6,7 +6,6 @@ use std::{
 };
 
 use axum::{
-    Json,
     http::{HeaderMap, Method, StatusCode, Uri},
     response::{IntoResponse as _, Response},
 };
@@ -20,6 +19,10 @@ use crate::{
 };
 
 const SECRET: &str = "canary-of-the-client";
+
+fn as_json(body: Value) -> Response {
+    ([("content-type", "application/json")], body.to_string()).into_response()
+}
 
 /// A request that a server has received.
 #[derive(Clone)]
@@ -42,13 +45,13 @@ impl Seen {
     }
 
     fn result(&self, result: Value) -> Response {
-        Json(json!({"jsonrpc": "2.0", "id": self.message["id"], "result": result})).into_response()
+        as_json(json!({"jsonrpc": "2.0", "id": self.message["id"], "result": result}))
     }
 
     fn error(&self, status: u16, code: i32) -> Response {
         let message =
             json!({"jsonrpc": "2.0", "id": self.message["id"], "error": {"code": code, "message": "no"}});
-        (StatusCode::from_u16(status).unwrap(), Json(message)).into_response()
+        (StatusCode::from_u16(status).unwrap(), as_json(message)).into_response()
     }
 
     /// The answer of a server with a handshake, whose tool `echo` returns the header `Authorization`.
@@ -234,6 +237,26 @@ async fn a_list_may_have_slips_and_may_change() {
     assert_eq!(failed["error"]["code"], "tool_unknown", "{failed}");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_result_keeps_the_text_beside_its_structure_even_with_half_a_character() {
+    let server = Server::start(|request, _| {
+        if !request.is("tools/call") {
+            return request.answer();
+        }
+        let result =
+            r#"{"content": [{"type": "text", "text": "Cut \ud83d"}], "structuredContent": {"n": 1}}"#;
+        let event = format!(
+            "data: {{\"jsonrpc\": \"2.0\", \"id\": {}, \"result\": {result}}}\n\n",
+            request.message["id"]
+        );
+        ([("content-type", "text/event-stream")], event).into_response()
+    })
+    .await;
+    let node = node_with(&server.settings(&["s"], ""), &[]).await;
+    let done = call(&node, "s", "echo", 1).await;
+    assert_eq!(done["output"], json!({"n": 1, "_text": "Cut \u{fffd}"}), "{done}");
+}
+
 /// An authorization server at `/realm` that knows the client only by its form, and MCP servers that use it. `/once`
 /// takes a token for one call, `/never` takes none, and `/brief` gets tokens that expire at once.
 fn with_oauth(request: &Seen, earlier: &[Seen]) -> Response {
@@ -241,19 +264,18 @@ fn with_oauth(request: &Seen, earlier: &[Seen]) -> Response {
     let is_spent = earlier.iter().any(|seen| seen.is("tools/call") && seen.header("authorization") == token);
     match request.path.as_str() {
         "/.well-known/here" => {
-            Json(json!({"resource": origin, "authorization_servers": [format!("{origin}/realm")]}))
-                .into_response()
+            as_json(json!({"resource": origin, "authorization_servers": [format!("{origin}/realm")]}))
         }
         "/realm/.well-known/openid-configuration" => {
             let metadata =
                 json!({"issuer": format!("{origin}/realm"), "token_endpoint": format!("{origin}/token")});
-            Json(metadata).into_response()
+            as_json(metadata)
         }
         path if path.contains(".well-known") => StatusCode::NOT_FOUND.into_response(),
         "/token" if request.body.ends_with(&format!("&client_id=node&client_secret={SECRET}")) => {
             let life = if request.body.contains("brief") { json!("0.000001") } else { json!(3_600) };
             let token = format!("issued-token-{:04}", earlier.len());
-            Json(json!({"access_token": token, "token_type": "bearer", "expires_in": life})).into_response()
+            as_json(json!({"access_token": token, "token_type": "bearer", "expires_in": life}))
         }
         "/token" => {
             (StatusCode::UNAUTHORIZED, format!("invalid_client {token} {}", request.body)).into_response()
