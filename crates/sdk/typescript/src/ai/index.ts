@@ -102,8 +102,11 @@ function recorded(given: Settings, run: Run, options: DurableOptions): Settings 
   const { streamRetries, onError } = settings as StreamOptions;
   const { firstChunkMs, chunkMs, ...timeout } = typeof settings.timeout === "object" ? (settings.timeout ?? {}) : {};
   const streams = { liveEvents: options.liveEvents, firstChunkMs, chunkMs, streamRetries, onError };
+  const terms = { timeout: options.approvalTimeout, by: options.approvalBy };
+  const { dropStandIns, ...saving } = tools ? durableTools(tools, toolApproval, refine, run, terms) : {};
   // A step may choose another model.
   const prepareStep: Settings["prepareStep"] = async (step) => {
+    dropStandIns?.();
     // An agent that it runs, such as a guardrail, does not speak to the user.
     const prepared = await withHidden(true, () => settings.prepareStep?.(step));
     const model = durableModel(prepared?.model ?? step.model, run, maxRetries, step.stepNumber, streams);
@@ -118,8 +121,7 @@ function recorded(given: Settings, run: Run, options: DurableOptions): Settings 
       run.part(`${broken.toolCall.toolName}:${broken.toolCall.toolCallId}:repair`, () => repair(broken), ALWAYS));
   return {
     ...settings,
-    ...(tools &&
-      durableTools(tools, toolApproval, refine, run, { timeout: options.approvalTimeout, by: options.approvalBy })),
+    ...saving,
     prepareStep,
     repairToolCall,
     // They happen inside the part, so that no replay repeats their pauses.

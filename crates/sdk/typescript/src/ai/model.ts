@@ -72,6 +72,7 @@ export function durableModel(
     const input = newMessages(parameters.prompt, step === 0);
     return run.part("model", work, { kind: "model", input }).then((saved) => {
       [run.step, run.call] = [saved.step, saved.call];
+      run.noteCalls?.(saved.tool_calls ?? []);
       return unpack(saved.response);
     });
   };

@@ -23,6 +23,8 @@ export class Run {
   readonly executed = new Set<string>();
   /** The names of the tools that the worker runs. */
   readonly ownTools = new Set<string>();
+  /** Gets the calls of each answer before the AI SDK looks for their tools. */
+  noteCalls?: (calls: { id: string; name: string }[]) => void;
   readonly agent: string;
   /** The callbacks of a stream may run in the context of its reader, so this is decided once. */
   readonly #isHidden = isHidden();

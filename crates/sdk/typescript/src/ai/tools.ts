@@ -1,6 +1,7 @@
 /** Makes each call of a tool a part, and takes those that need approval to the inbox. */
 
 import type { GenericToolApprovalFunction, Tool, ToolApprovalConfiguration, ToolExecutionOptions, ToolSet } from "ai";
+import { dynamicTool, jsonSchema } from "ai";
 import { resolveToolApproval } from "ai/internal";
 import type { Duration } from "../duration.js";
 import type { Value } from "../json.js";
@@ -31,12 +32,13 @@ interface Request {
 }
 
 export function durableTools(
-  tools: ToolSet,
+  listed: ToolSet,
   policy: Policy,
   refine: Record<string, ((input: Value) => unknown) | undefined> | undefined,
   run: Run,
   terms: { timeout?: Duration; by?: string },
-): { tools: ToolSet; toolApproval: Approver } {
+): { tools: ToolSet; toolApproval: Approver; dropStandIns: () => void } {
+  const tools = { ...listed };
   /**
    * By tool and id, which several may share. The AI SDK decides about one call after the other, but executes them
    * together. So they ask when they are executed, and are all in the inbox at once.
@@ -51,7 +53,7 @@ export function durableTools(
     const resolve = () => resolveToolApproval({ ...request, tools, toolApproval: policy });
     const rule = typeof policy === "function" ? policy : (policy?.[toolName] ?? tool?.needsApproval);
     const id = `${toolName}:${toolCallId}`;
-    const name = run.step === undefined ? undefined : run.unique(run.step > 0 ? `${id}@${run.step}` : id);
+    const name = run.step === undefined ? undefined : run.unique(partName(id, run.step));
     // A call that was asked about needs its decision, whatever the rule says by now.
     const wasAsked = name !== undefined && run.group.has(`${name}:asked`);
     const isSaved = name !== undefined && run.group.has(`${name}:policy`);
@@ -148,8 +150,33 @@ export function durableTools(
     } as Tool;
   };
 
-  return {
-    tools: Object.fromEntries(Object.entries(tools).map(([name, tool]) => [name, durable(name, tool)])),
-    toolApproval,
+  const wrapped = Object.fromEntries(Object.entries(tools).map(([name, tool]) => [name, durable(name, tool)]));
+  // The tools of an MCP server may change while a task waits, but a replay needs the results of the earlier ones.
+  const standIns: string[] = [];
+  run.noteCalls = (calls) => {
+    for (const { id, name } of calls) {
+      const part = partName(`${name}:${id}`, run.step ?? 0);
+      if (name in tools || !(run.group.has(part) || run.group.has(`${part}:asked`))) continue;
+      tools[name] = standIn(name);
+      wrapped[name] = durable(name, tools[name]);
+      standIns.push(name);
+    }
   };
+  const dropStandIns = () => {
+    for (const name of standIns.splice(0)) {
+      delete tools[name];
+      delete wrapped[name];
+    }
+  };
+  return { tools: wrapped, toolApproval, dropStandIns };
+}
+
+const partName = (id: string, step: number) => (step > 0 ? `${id}@${step}` : id);
+
+/** For a tool that is gone. It runs only if its call was still waiting for approval. */
+function standIn(name: string): Tool {
+  return dynamicTool({
+    inputSchema: jsonSchema({ type: "object" }),
+    execute: () => Promise.reject(new Error(`the tool ${name} no longer exists`)),
+  });
 }
