@@ -79,6 +79,9 @@ class Responses(Nodes):
         result = {"type": "function_call_output", "call_id": call.call_id, "output": "snow"}
         second = self.responses.create(**asked, previous_response_id=first.id, input=[result])
         self.assertEqual(second.output_text, "echo: snow")
+        for is_parallel, count in [(True, 2), (False, 1)]:
+            response = self.responses.create(**asked, input="twice", parallel_tool_calls=is_parallel)
+            self.assertEqual(len(response.output), count)
 
         class Weather(pydantic.BaseModel):
             degrees: int

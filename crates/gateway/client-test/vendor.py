@@ -39,7 +39,8 @@ class Vendor(ThreadingHTTPServer):
             name = body["tools"][0]["function"]["name"]
             arguments = '{"city": "Oslo"}' if name == "weather" else '{"degrees": 4}'
             call = {"index": 0, "id": "a", "function": {"name": name, "arguments": arguments}}
-            yield {"tool_calls": [call]}, "tool_calls"
+            calls = [call, call | {"index": 1, "id": "b"}] if text == "twice" else [call]
+            yield {"tool_calls": calls}, "tool_calls"
         elif "response_format" in body:
             # Only after a correction does the answer satisfy the schema.
             yield {"content": '{"degrees": 4}' if "could not be used" in text else '{"degrees": "cold"}'}, "stop"
