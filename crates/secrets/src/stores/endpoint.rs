@@ -56,7 +56,8 @@ impl Endpoints {
         if let Some(endpoint) = endpoints.get(&url) {
             return Ok(endpoint.clone());
         }
-        let endpoint = Endpoint::new(store, &url, None)?;
+        // A redirect must not take the credentials to another host.
+        let endpoint = Endpoint::new(store, &url, None, redirect::Policy::none())?;
         endpoints.insert(url, endpoint.clone());
         Ok(endpoint)
     }
@@ -71,13 +72,15 @@ pub(super) struct Response {
 
 impl Endpoint {
     /// `store` names it in errors.
-    pub(super) fn new(store: &str, url: &str, ca: Option<&Path>) -> Result<Self, Error> {
+    pub(super) fn new(
+        store: &str,
+        url: &str,
+        ca: Option<&Path>,
+        redirects: redirect::Policy,
+    ) -> Result<Self, Error> {
         let url = parse(url).map_err(|error| Error::missing(format!("the URL of {store}: {error}")))?;
-        // A redirect must not take the credentials to another host.
-        let mut client = Client::builder()
-            .connect_timeout(CONNECT_TIMEOUT)
-            .timeout(TIMEOUT)
-            .redirect(redirect::Policy::none());
+        let mut client =
+            Client::builder().connect_timeout(CONNECT_TIMEOUT).timeout(TIMEOUT).redirect(redirects);
         if is_loopback(&url) {
             // A proxy would take the address for its own.
             client = client.no_proxy();

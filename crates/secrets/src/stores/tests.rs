@@ -229,6 +229,39 @@ fn a_path_that_the_policy_denies_does_not_use_up_the_secret_id() {
 }
 
 #[test]
+fn a_standby_passes_the_login_and_the_read_on_to_the_active_node() {
+    let mut vault = Imitation::start(|request| match request.path.as_str() {
+        LOGIN_PATH => (200, json!({"auth": {"client_token": "token-1"}})),
+        _ => kv("canary-1"),
+    });
+    let listener = vault.runtime.block_on(tokio::net::TcpListener::bind(("127.0.0.1", 0))).unwrap();
+    let active = std::mem::replace(&mut vault.url, format!("http://{}", listener.local_addr().unwrap()));
+    let standby = move |uri: Uri, _body: String| {
+        std::future::ready(axum::response::Redirect::temporary(&format!("{active}{}", uri.path())))
+    };
+    vault.runtime.spawn(async move { axum::serve(listener, axum::Router::new().fallback(standby)).await });
+    let stores = vault.stores(approle("ID"), &[("ID", "right-id")]);
+    assert_eq!(read(&stores, KEY).unwrap(), "canary-1");
+    assert_eq!(vault.requests(LOGIN_PATH)[0].body["secret_id"], "right-id");
+    assert_eq!(vault.requests(KEY_PATH)[0].header("x-vault-token"), "token-1");
+}
+
+#[test]
+fn no_other_redirect_gets_the_credentials_for_vault() {
+    let follows = |status: u16, previous: &[&str], next: &str| {
+        let previous: Vec<reqwest::Url> = previous.iter().map(|url| url.parse().unwrap()).collect();
+        vault::leads_to_active_node(StatusCode::from_u16(status).unwrap(), &previous, &next.parse().unwrap())
+    };
+    let (standby, active) = ("https://a.example/v1/kv", "https://b.example/v1/kv");
+    assert!(follows(307, &[standby], active));
+    assert!(!follows(302, &[standby], active));
+    assert!(!follows(307, &[standby, active], standby));
+    assert!(!follows(307, &[standby], "https://b.example/login"));
+    assert!(!follows(307, &[standby], "http://127.0.0.1/v1/kv"));
+    assert!(!follows(307, &["http://127.0.0.1/v1/kv"], "http://b.example/v1/kv"));
+}
+
+#[test]
 fn regions_have_their_own_hosts() {
     let domains = ["eu-west-1", "us-gov-west-1", "cn-north-1", "eusc-de-east-1"].map(aws::domain);
     assert_eq!(domains, ["amazonaws.com", "amazonaws.com", "amazonaws.com.cn", "amazonaws.eu"]);

@@ -3,13 +3,13 @@
 use std::{path::Path, sync::Arc, time::Duration};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use reqwest::{Method, StatusCode};
+use reqwest::{Method, StatusCode, Url, redirect};
 use serde_json::{Value, json};
 use tokio::{sync::Mutex, time::Instant};
 
 use super::{
     Context, Direction, Login,
-    endpoint::{Endpoint, Response, bytes_at, send, sensitive, text_at},
+    endpoint::{Endpoint, Response, bytes_at, check_url, send, sensitive, text_at},
     refusal::Refusal,
 };
 use crate::{Error, Redactor, Secret};
@@ -64,7 +64,7 @@ impl Vault {
             )));
         }
         let vault = Arc::new(Self {
-            endpoint: Endpoint::new("Vault", url, ca)?,
+            endpoint: Endpoint::new("Vault", url, ca, redirect::Policy::custom(follow_standby))?,
             namespace: namespace.map(str::to_owned),
             login,
             credential,
@@ -216,6 +216,25 @@ impl Vault {
             lease.renew_at = renew_at;
         }
     }
+}
+
+fn follow_standby(attempt: redirect::Attempt<'_>) -> redirect::Action {
+    if leads_to_active_node(attempt.status(), attempt.previous(), attempt.url()) {
+        attempt.follow()
+    } else {
+        attempt.stop()
+    }
+}
+
+/// Whether a redirect is that of a standby that cannot forward a request: the first one, to the same path, and without
+/// a loss of TLS (<https://developer.hashicorp.com/vault/docs/concepts/ha>). No other one may get the credentials, such
+/// as that of a proxy to its login page.
+pub(super) fn leads_to_active_node(status: StatusCode, previous: &[Url], next: &Url) -> bool {
+    let [first] = previous else { return false };
+    status == StatusCode::TEMPORARY_REDIRECT
+        && next.path() == first.path()
+        && (next.scheme() == "https" || first.scheme() == "http")
+        && check_url(next.as_str()).is_ok()
 }
 
 async fn keep_renewing(vault: Arc<Vault>) {
