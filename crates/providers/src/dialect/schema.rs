@@ -18,14 +18,12 @@ const FORMATS: [&str; 9] =
 const ANNOTATIONS: [&str; 8] =
     ["$schema", "$comment", "default", "examples", "deprecated", "readOnly", "writeOnly", "discriminator"];
 /// Constraints that OpenAI enforces, and Anthropic refuses.
-const BOUNDS: [&str; 10] = [
+const BOUNDS: [&str; 8] = [
     "minimum",
     "maximum",
     "exclusiveMinimum",
     "exclusiveMaximum",
     "multipleOf",
-    "minLength",
-    "maxLength",
     "pattern",
     "minItems",
     "maxItems",
@@ -72,7 +70,7 @@ fn closed(rules: Rules, schema: &Value) -> Option<Value> {
             "format" if FORMATS.iter().any(|format| value == format) => ("format", value.clone()),
             "minItems" if value == 1 => ("minItems", value.clone()),
             name if BOUNDS.contains(&name) && rules == Rules::OpenAi => (name, value.clone()),
-            "format" | "uniqueItems" => continue,
+            "format" | "uniqueItems" | "minLength" | "maxLength" => continue,
             name if BOUNDS.contains(&name) || ANNOTATIONS.contains(&name) => continue,
             _ => return None,
         };
@@ -124,6 +122,18 @@ mod tests {
             let mut expected = with(&json!({"anyOf": [inner]}));
             expected["additionalProperties"] = false.into();
             assert_eq!(strict(wire, &schema), Some(expected), "{wire:?}");
+        }
+    }
+
+    #[test]
+    fn no_vendor_gets_the_length_of_a_string() {
+        let schema = with(&json!({"type": "string", "minLength": 1, "maxLength": 9}));
+        for wire in [Wire::OpenAi, Wire::Anthropic] {
+            assert_eq!(
+                strict(wire, &schema).unwrap()["properties"]["a"],
+                json!({"type": "string"}),
+                "{wire:?}"
+            );
         }
     }
 

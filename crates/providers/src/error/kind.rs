@@ -140,7 +140,9 @@ impl Kind {
         ]) || has(&["exceededcurrentquota", "budgetexceeded", "accountoverdue"])
         {
             Some(Self::Quota)
-        } else if has(&["ratelimit", "throttl", "toomanyrequests", "resourceexhausted", "ratequota"]) {
+        } else if has(&["ratelimit", "throttl", "toomanyrequests", "resourceexhausted", "ratequota"])
+            || has(&["servicequotaexceeded"])
+        {
             Some(Self::RateLimited)
         } else if has(&["contextlength", "contextwindow", "stringabovemax", "requesttoolarge"])
             || has(&["contextsize", "prompttoolong", "inputtoolong"])

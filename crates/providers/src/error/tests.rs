@@ -125,6 +125,8 @@ fn errors_of_the_clouds_are_known() {
     assert_eq!((failed.class, failed.unhealthy), (FailureClass::Transient, false));
     assert!(failed.message.ends_with(": why"), "{failed}");
     assert_eq!(of(400, &[], r#"{"__type": "a.b#ThrottlingException"}"#).code, "rate_limited");
+    let quota = [("x-amzn-errortype", "ServiceQuotaExceededException")];
+    assert_eq!(of(400, &quota, r#"{"message": "why"}"#).code, "rate_limited");
     assert_eq!(of(499, &[], r#"{"error": {"status": "CANCELLED"}}"#).class, FailureClass::Transient);
 }
 
