@@ -47,7 +47,10 @@ impl Bucket {
 
 /// Whether a store says that a lock keeps an object as it is. No code stands for that in all stores.
 pub(crate) fn is_locked(error: &Error) -> bool {
-    mentions(error, &["object lock", "objectlock", "retention", "worm protected"])
+    mentions(
+        error,
+        &["object lock", "objectlock", "retention", "worm protected", "activehold", "fileimmutable"],
+    )
 }
 
 /// Whether a store will not delete or replace an object, by a lock or by a policy that serves as one.
@@ -63,4 +66,25 @@ fn mentions(error: &Error, words: &[&str]) -> bool {
             ["<code>", "<message>"].into_iter().filter_map(|tag| answer.split_once(tag)?.1.split('<').next());
         reasons.any(|reason| words.iter().any(|word| reason.contains(word)))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_locks_of_other_stores_are_known() {
+        let is_lock = |code: &str, message: &str| {
+            let answer = format!("<Error><Code>{code}</Code><Message>{message}</Message></Error>");
+            is_locked(&Error::Generic { store: "S3", source: answer.into() })
+        };
+        // Cloudflare's, Google's two, and Alibaba's.
+        for code in
+            ["ObjectLockedByBucketPolicy", "RetentionPolicyNotMet", "ObjectUnderActiveHold", "FileImmutable"]
+        {
+            assert!(is_lock(code, "No."), "{code}");
+        }
+        assert!(is_lock("InvalidRequest", "Object is WORM protected and cannot be overwritten"));
+        assert!(!is_lock("AccessDenied", "Access Denied"));
+    }
 }
