@@ -1,5 +1,6 @@
 //! A client of MCP servers, over streamable HTTP or over the pipes of a process that the caller has started.
 
+mod blocks;
 mod errors;
 mod list;
 pub(crate) mod oauth;
@@ -25,7 +26,7 @@ use rmcp::{
         RequestMetaObject,
     },
     service::{NotificationContext, RunningService},
-    transport::{IntoTransport, async_rw::AsyncRwTransport},
+    transport::{Transport, async_rw::AsyncRwTransport},
 };
 use serde_json::{Map, Value};
 use tokio::{
@@ -36,6 +37,7 @@ use tokio::{
 
 pub use self::list::describe;
 use self::{
+    blocks::Mending,
     errors::{REFUSED, UNAVAILABLE},
     output::Audience,
 };
@@ -99,16 +101,14 @@ impl Connection {
     }
 
     /// Offers the newest protocol, and falls back to the handshake of older ones.
-    async fn open<E, A>(transport: impl IntoTransport<RoleClient, E, A>) -> Result<Self, Error>
-    where
-        E: std::error::Error + Send + Sync + 'static,
-    {
+    async fn open(transport: impl Transport<RoleClient> + 'static) -> Result<Self, Error> {
         let lifecycle = ClientLifecycleMode::Auto {
             preferred_versions: vec![ProtocolVersion::LATEST],
             legacy_version: Some(ProtocolVersion::LATEST_WITH_INITIALIZE),
         };
         let service =
-            Box::pin(rmcp::serve_client_with_lifecycle(Handler::default(), transport, lifecycle)).await;
+            Box::pin(rmcp::serve_client_with_lifecycle(Handler::default(), Mending(transport), lifecycle))
+                .await;
         let service = service.map_err(|error| errors::from_handshake(&error))?;
         // Its cache would keep a list for as long as the server says.
         service.set_response_cache_config(ClientCacheConfig::disabled()).await;

@@ -36,10 +36,18 @@ async fn respond(request: String) -> Response {
         _ if id.is_null() => return StatusCode::ACCEPTED.into_response(),
         "initialize" => json!({"protocolVersion": params["protocolVersion"], "capabilities": {"tools": {}},
             "serverInfo": {"name": "documents", "version": "1"}}),
-        "tools/list" => json!({"tools": [tool("json"), tool("events"), tool("resumed")]}),
+        "tools/list" => json!({"tools": [tool("json"), tool("events"), tool("resumed"), tool("sloppy")]}),
         "tools/call" if params["name"] == "resumed" => {
             return streamed("text/event-stream", format!("id: {id}\nretry: 1\n\n"));
         }
+        "tools/call" if params["name"] == "sloppy" => json!({"content": [
+            {"type": "text", "text": "Three files.", "annotations": {"audience": "user"}},
+            {"type": "image", "data": "iVBORw0KGgo="},
+            {"type": "audio", "data": "AAAA"},
+            {"type": "resource", "resource": {"blob": "AAAA", "mimeType": "application/pdf"}},
+            {"type": "resource_link", "uri": "file:///a", "name": "a"},
+            {"type": "video"},
+        ]}),
         "tools/call" => json!({"content": [{"type": "text", "text": text}]}),
         _ => {
             let error = json!({"jsonrpc": "2.0", "id": id, "error": {"code": -32_601, "message": "unknown"}});
@@ -178,4 +186,19 @@ async fn a_body_is_read_in_its_compression_and_its_charset() {
     }
     let error = fetch(&server, "/brotli", &intake, LEN).await.unwrap_err();
     assert_eq!((error.code, error.is_transient), ("malformed_output", false), "{error}");
+}
+
+#[tokio::test]
+async fn a_slip_in_a_block_does_not_fail_the_call() {
+    let (server, intake) = (start().await, Arc::new(Intake::new(pool(), "a")));
+    let output = fetch(&server, "sloppy", &intake, LEN).await.unwrap();
+    let expected = json!([
+        "Three files.",
+        {"media_type": "image/png", "base64": "iVBORw0KGgo="},
+        {"media_type": "application/octet-stream", "base64": "AAAA"},
+        {"media_type": "application/pdf", "base64": "AAAA"},
+        {"type": "resource_link", "uri": "file:///a", "name": "a"},
+        r#"{"type":"video"}"#,
+    ]);
+    assert_eq!(serde_json::from_slice::<Value>(&output).unwrap(), expected);
 }
