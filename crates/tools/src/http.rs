@@ -126,12 +126,19 @@ impl Hop {
             }
             if (status == 303 && self.method != Method::HEAD) || (status < 303 && self.method == Method::POST)
             {
-                (self.method, self.body) = (Method::GET, None);
-                self.keep_headers(|name| !name.as_str().starts_with("content-") && name != "digest");
+                self.change_to_get();
             }
             self.url = target;
         }
         Err(Error::permanent("http_status", format!("more than {REDIRECTS_MAX} redirects")))
+    }
+
+    /// The headers that describe the body go with it (RFC 9110, 15.4).
+    fn change_to_get(&mut self) {
+        (self.method, self.body) = (Method::GET, None);
+        self.keep_headers(|name| {
+            !name.as_str().starts_with("content-") && name != "digest" && name != "last-modified"
+        });
     }
 
     fn keep_headers(&mut self, is_kept: impl Fn(&HeaderName) -> bool) {
@@ -248,6 +255,16 @@ fn body_value(media_type: &str, mut body: Vec<u8>, secrets: &Spellings) -> Value
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_request_that_becomes_a_get_says_nothing_about_its_body() {
+        let header = |name: &'static str| (HeaderName::from_static(name), HeaderValue::from_static("x"));
+        let headers = ["accept", "content-type", "digest", "last-modified"].into_iter().map(header).collect();
+        let url = "https://a.example/".parse().unwrap();
+        let mut hop = Hop { method: Method::POST, url, headers, body: Some(Bytes::new()) };
+        hop.change_to_get();
+        assert_eq!(hop.headers.keys().map(HeaderName::as_str).collect::<Vec<_>>(), ["accept"]);
+    }
 
     #[test]
     fn json_may_begin_with_a_byte_order_mark() {
