@@ -26,6 +26,8 @@ pub(crate) enum Failure {
     File { path: PathBuf, source: std::io::Error },
     #[error("no Sentinel names a master `{master}`{}", .last.as_ref().map(|error| format!("; the last one failed: {error}")).unwrap_or_default())]
     NoMaster { master: String, last: Option<Box<Failure>> },
+    #[error("a Sentinel names {host}:{port} as the master, but that is a replica")]
+    Replica { host: String, port: u16 },
 }
 
 /// The server's own words, if it has answered.
@@ -83,7 +85,12 @@ pub(crate) async fn connect(options: &Options) -> Result<Wire, Failure> {
         Servers::Socket(path) => ConnectionAddr::Unix(path.clone()),
         Servers::Sentinels { hosts, master } => {
             let (host, port) = ask_sentinels(hosts, master, location, certificates).await?;
-            address(&host, port, location.tls)
+            let mut connection =
+                connect_server(address(&host, port, location.tls), login, certificates).await?;
+            if is_replica(&mut connection).await {
+                return Err(Failure::Replica { host, port });
+            }
+            return Ok(Wire::Server(connection));
         }
         Servers::Cluster(hosts) => return connect_cluster(hosts, &login, location.tls, certificates).await,
     };
@@ -154,6 +161,14 @@ async fn ask_sentinels(
         }
     }
     Err(Failure::NoMaster { master: master.to_owned(), last })
+}
+
+/// Whether a server says that it is a replica: a Sentinel may not know of a failover yet. Few users may run `ROLE`.
+async fn is_replica(server: &mut MultiplexedConnection) -> bool {
+    let mut query = redis::cmd("INFO");
+    query.arg("replication");
+    let info: Result<String, Failure> = within(CONNECT_TIMEOUT, query.query_async(server)).await;
+    info.is_ok_and(|info| info.lines().any(|line| line == "role:slave"))
 }
 
 fn address(host: &str, port: u16, tls: bool) -> ConnectionAddr {

@@ -130,6 +130,18 @@ async fn sentinels_name_the_new_master() {
 }
 
 #[tokio::test]
+async fn a_replica_that_a_sentinel_takes_for_the_master_is_not_used() {
+    let master = RedisServer::start(&[]).await.unwrap();
+    let of = format!("127.0.0.1 {}", master.address().port());
+    let replica = RedisServer::start(&["--replicaof", &of]).await.unwrap();
+    let sentinel = RedisServer::start_sentinel(&replica).await.unwrap();
+    let redis = Redis::start(options(&format!("redis+sentinel://{}/main", sentinel.address())));
+    until_error(&redis, "that is a replica").await;
+    replica.run(&["REPLICAOF", "NO", "ONE"]).unwrap();
+    until_stored(&redis, "key").await;
+}
+
+#[tokio::test]
 async fn clusters_are_used_as_a_whole_and_survive_a_server_that_hangs() {
     let servers = RedisServer::start_cluster(3).await.unwrap();
     let hosts: Vec<String> = servers[..2].iter().map(|server| server.address().to_string()).collect();
