@@ -43,8 +43,8 @@ mod unrecorded;
 
 /// Shard whose leader evaluates the rules.
 const ALERTS_SHARD: ShardId = ShardId(0);
-/// Timeout of a webhook request.
-const WEBHOOK_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout of a webhook request: the least that Standard Webhooks recommends.
+const WEBHOOK_TIMEOUT: Duration = Duration::from_secs(15);
 /// The delays before a failed notification is sent again.
 const RETRY_DELAYS: ExponentialBuilder = ExponentialBuilder::new()
     .with_min_delay(Duration::from_secs(1))
@@ -116,6 +116,7 @@ impl Alerts {
                 evaluate(&self, &group).await;
                 if let Some(notifier) = &notifier
                     && backoff.is_over()
+                    && notifier.pause_left().is_zero()
                 {
                     let is_sent = notifier.notify(&self, &group).await;
                     backoff.record(is_sent);
@@ -328,6 +329,8 @@ pub struct Notifier {
     url: String,
     secret: Option<Secret>,
     redactor: providers::Redactor,
+    /// Until when the webhook wants no message.
+    paused_until: Mutex<Option<Instant>>,
 }
 
 impl Notifier {
@@ -343,7 +346,7 @@ impl Notifier {
             .build()
             .map_err(|error| error.to_string())?;
         let (secret, redactor) = (secret_env.map(Secret::from_env), redactor.clone());
-        let notifier = Self { http, url: url.to_owned(), secret, redactor };
+        let notifier = Self { http, url: url.to_owned(), secret, redactor, paused_until: Mutex::default() };
         notifier.key()?;
         Ok(notifier)
     }
