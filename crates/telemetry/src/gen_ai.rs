@@ -1,8 +1,9 @@
 //! Names of OpenTelemetry's semantic conventions for generative AI, and the metrics that use them.
 //!
 //! The conventions have a repository of their own
-//! (<https://github.com/open-telemetry/semantic-conventions-genai>). The names are those of November 2026. They
-//! are not stable, so no other file contains them.
+//! (<https://github.com/open-telemetry/semantic-conventions-genai>). Spans have the names of its release 0.1.0.
+//! Metrics keep the names from before that, which users' rules select. The conventions are not stable, so no other
+//! file contains their names.
 
 use machine::{Call, Report};
 use prometheus_client::{
@@ -28,7 +29,7 @@ pub(crate) const OUTPUT_MESSAGES: &str = "gen_ai.output.messages";
 
 /// Attributes of a session's span.
 pub(crate) fn session_attributes(workflow: &str) -> [Attribute<'_>; 2] {
-    [("gen_ai.operation.name", Value::Text(INVOKE_WORKFLOW)), ("gen_ai.workflow.name", Value::Text(workflow))]
+    [("gen_ai.operation.name", Value::Text(INVOKE_WORKFLOW)), ("gen_ai.agent.name", Value::Text(workflow))]
 }
 
 /// Attributes of a model call's span.
@@ -57,7 +58,7 @@ pub(crate) fn call_attributes<'a>(
         ("gen_ai.usage.input_tokens", usage.tokens_in),
         ("gen_ai.usage.output_tokens", usage.tokens_out),
         ("gen_ai.usage.cache_read.input_tokens", details.cached),
-        ("gen_ai.usage.cache_creation.input_tokens", details.cache_written),
+        ("gen_ai.usage.cache_write.input_tokens", details.cache_written),
         ("gen_ai.usage.reasoning.output_tokens", details.reasoning),
         ("orchestra.cost_microusd", usage.cost_microusd),
     ];
@@ -195,5 +196,21 @@ fn labels(provider: &str, model: &str, error_type: &'static str) -> CallLabels {
         gen_ai_provider_name: provider.to_owned(),
         gen_ai_request_model: model.to_owned(),
         error_type,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn spans_have_the_names_that_replace_earlier_ones() {
+        assert_eq!(
+            session_attributes("w").map(|(name, _)| name),
+            ["gen_ai.operation.name", "gen_ai.agent.name"]
+        );
+        let (call, report) = (Call::default(), Report::default());
+        let attributes = call_attributes(CHAT, &call, &report, None);
+        assert!(attributes.iter().any(|(name, _)| *name == "gen_ai.usage.cache_write.input_tokens"));
     }
 }

@@ -18,13 +18,20 @@ use crate::{
 const ATTRIBUTE_BYTES_MAX: usize = 64 << 10;
 /// Sizes to which texts are shortened, in bytes. The first with which the attribute fits is taken.
 const TEXT_BYTES_MAX: [usize; 4] = [16 << 10, 4 << 10, 1 << 10, 128];
+/// How the note begins with which the router stores a call that only checks a provider.
+const PROBE_NOTE: &str = "a trivial request was sent";
+
+/// Whether a call has sent the step's request, and not a trivial one in its place.
+pub(super) fn has_request(call: &Call) -> bool {
+    !call.adjustments.iter().any(|note| note.starts_with(PROBE_NOTE))
+}
 
 /// The JSON of the attributes of an attempt's calls.
 #[derive(Debug, Default)]
 pub(super) struct Content {
     system: Option<String>,
     input: Option<String>,
-    /// What the last call has answered.
+    /// What the last call with the request has answered.
     output: Option<String>,
     /// Size of the values of which nothing is exported.
     omitted_bytes: usize,
@@ -53,7 +60,8 @@ enum Part {
 impl Content {
     /// The content of an event; `None` if it has no transcript, which is how agents keep their texts to themselves.
     pub(super) fn of(event: &EventData, redactor: &Redactor) -> Option<Self> {
-        let (stored, last) = (event.transcript()?, event.report()?.calls.last()?);
+        let (stored, last) =
+            (event.transcript()?, event.report()?.calls.iter().rfind(|call| has_request(call))?);
         let mut builder = Builder { redactor, omitted_bytes: 0 };
         let transcript: Transcript =
             builder.inline(stored).and_then(|json| serde_json::from_slice(json).ok()).unwrap_or_default();
@@ -292,6 +300,23 @@ mod tests {
         let broken_off = Call { failure, answer: Some("[ 2".into()), ..Call::default() };
         let expected = json!([{"role": "assistant", "parts": [text("[ 2")], "finish_reason": "error"}]);
         assert_eq!(of(broken_off, true)[gen_ai::OUTPUT_MESSAGES], expected);
+    }
+
+    #[test]
+    fn the_check_of_a_provider_does_not_take_the_place_of_the_last_call() {
+        let note = "a trivial request was sent in place of this one, to tell whether the provider is down";
+        let failure = Some(Failure::new(FailureClass::Transient, "timeout", String::new()));
+        let calls = vec![
+            Call { failure, answer: Some("[ 2".into()), ..Call::default() },
+            Call { adjustments: vec![note.to_owned()], ..Call::default() },
+        ];
+        let report =
+            Some(Box::new(Report { calls, transcript: Some(stored(&json!({}))), ..Report::default() }));
+        let (attempt, dispatch, started_at) = (Attempt(1), Dispatch(1), Timestamp(1));
+        let event = EventData::StepCompleted { attempt, dispatch, started_at, output: None, report };
+        let output = Content::of(&event, &Redactor::default()).unwrap().output.unwrap();
+        let expected = json!([{"role": "assistant", "parts": [text("[ 2")], "finish_reason": "error"}]);
+        assert_eq!(serde_json::from_str::<Json>(&output).unwrap(), expected);
     }
 
     #[test]

@@ -320,16 +320,17 @@ impl Traces {
         (operation, role): (&'static str, Option<&str>),
         content: Option<&Content>,
     ) {
-        for (number, call) in (0_u64..).zip(&report.calls) {
+        let last = report.calls.iter().rposition(content::has_request);
+        for (number, call) in report.calls.iter().enumerate() {
             let to = from.plus_millis(call.latency_ms);
             let mut attributes = gen_ai::call_attributes(operation, call, report, role);
-            if let Some(content) = content {
-                attributes.extend(content.attributes(number + 1 == report.calls.len() as u64));
+            if let Some(content) = content.filter(|_| content::has_request(call)) {
+                attributes.extend(content.attributes(last == Some(number)));
             }
             self.queue.push(&Span {
                 name: &[operation, " ", &call.model],
                 kind: SpanKind::Client,
-                context: step.child(CALL, &[number]),
+                context: step.child(CALL, &[number as u64]),
                 parent: step.span,
                 from,
                 to,
