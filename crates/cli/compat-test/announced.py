@@ -65,6 +65,16 @@ BREAKS = (
     Break("Build your dataclass from it"),
     Break("Read the deltas that have an `agent`"),
     Break("Remove your `report_usage` for them"),
+    Break("Allow that field where you check the whole output"),
+    Break("Read `body` itself, and ask for no other compression"),
+    Break("rename the field `base64`"),
+    Break("Set `additionalProperties: true`"),
+    Break("name a role whose models all take it"),
+    Break("Call `put` again for existing items"),
+    Break("Mend what the notes name"),
+    Break("set `lifetime_max_seconds = 3600`"),
+    Break("Send the access token"),
+    Break("Emit only the application's groups"),
 )
 
 

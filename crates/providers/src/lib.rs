@@ -60,8 +60,8 @@ pub use prices::{Billing, NO_PRICE, Price, Prices, Tariff, check_vendor};
 pub use proxy::Route;
 pub use relay::{InvalidParameter, Relay, UNSUPPORTED_PARAMETER, is_hint, parse_chat, parse_texts};
 pub use router::{
-    Answer, BatchLimits, CallObserver, FinishedCall, FinishedEmbedding, Link, Lookup, ProviderOptions,
-    ProviderStatus, Router, RouterError, RouterOptions,
+    Answer, BatchLimits, CallObserver, FinishedCall, FinishedEmbedding, Link, Lookup, PROBE_NOTE,
+    ProviderOptions, ProviderStatus, Router, RouterError, RouterOptions,
 };
 pub use secrets::{RedactedObject, Redactor, Secret};
 pub use settings::{Effort, Header, ModelSettings, PromptCache, PromptCacheTtl, Settings, check_header};

@@ -10,7 +10,10 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use machine::{CachedAnswer, Call, Failure, FailureClass, Report};
 use tokio::time::Instant;
 
-pub use self::embed::{BatchLimits, FinishedEmbedding};
+pub use self::{
+    embed::{BatchLimits, FinishedEmbedding},
+    probe::PROBE_NOTE,
+};
 use crate::{
     BreakerOptions, BreakerState, CacheOptions, CacheStatus, CallError, Caller, Completion, PendingEntry,
     Prices, Provider, Redactor, Request, Reuse, SharedStore,

@@ -17,8 +17,9 @@ const PROMPT: &str = "Say OK.";
 const ANSWER_TOKENS: u32 = 16;
 /// How long a provider that is suspected to be down has for its answer.
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// What the event of the step says about that call.
-const NOTE: &str = "a trivial request was sent in place of this one, to tell whether the provider is down";
+/// What the event of a step says about a call that only checks its provider.
+pub const PROBE_NOTE: &str =
+    "a trivial request was sent in place of this one, to tell whether the provider is down";
 
 impl Router {
     /// Makes the smallest call that shows whether a provider accepts the key and knows the model: for an answer if
@@ -65,7 +66,7 @@ impl Router {
             let Link { provider, model } = link;
             observer.called(&FinishedCall { provider, model, took: started.elapsed(), result: &result });
         }
-        Call { adjustments: vec![NOTE.to_owned()], ..call }
+        Call { adjustments: vec![PROBE_NOTE.to_owned()], ..call }
     }
 }
 

@@ -10,7 +10,7 @@ use crate::outbound;
 
 /// The longest pause that a webhook can ask for. After a 410, Standard Webhooks would have it disabled, but then one
 /// wrong response would silence all alerts until a restart.
-const PAUSE_MAX: Duration = Duration::from_secs(3_600);
+const PAUSE_MAX: Duration = Duration::from_secs(300);
 
 impl Notifier {
     /// Sends JSON once. A repetition of a message has the same `id`, and `seconds` is the time since 1970.
@@ -66,8 +66,8 @@ mod tests {
         let notifier = Notifier::new("http://127.0.0.1:1/", None, &providers::Redactor::default()).unwrap();
         for (status, retry_after, seconds) in [
             (StatusCode::SERVICE_UNAVAILABLE, "120", 120),
-            (StatusCode::TOO_MANY_REQUESTS, "86400", 3_600),
-            (StatusCode::GONE, "", 3_600),
+            (StatusCode::TOO_MANY_REQUESTS, "86400", 300),
+            (StatusCode::GONE, "", 300),
         ] {
             let mut headers = HeaderMap::new();
             headers.insert(RETRY_AFTER, retry_after.parse().unwrap());

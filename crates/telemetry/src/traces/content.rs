@@ -18,12 +18,10 @@ use crate::{
 const ATTRIBUTE_BYTES_MAX: usize = 64 << 10;
 /// Sizes to which texts are shortened, in bytes. The first with which the attribute fits is taken.
 const TEXT_BYTES_MAX: [usize; 4] = [16 << 10, 4 << 10, 1 << 10, 128];
-/// How the note begins with which the router stores a call that only checks a provider.
-const PROBE_NOTE: &str = "a trivial request was sent";
 
 /// Whether a call has sent the step's request, and not a trivial one in its place.
 pub(super) fn has_request(call: &Call) -> bool {
-    !call.adjustments.iter().any(|note| note.starts_with(PROBE_NOTE))
+    !call.adjustments.iter().any(|note| note == providers::PROBE_NOTE)
 }
 
 /// The JSON of the attributes of an attempt's calls.
@@ -304,11 +302,10 @@ mod tests {
 
     #[test]
     fn the_check_of_a_provider_does_not_take_the_place_of_the_last_call() {
-        let note = "a trivial request was sent in place of this one, to tell whether the provider is down";
         let failure = Some(Failure::new(FailureClass::Transient, "timeout", String::new()));
         let calls = vec![
             Call { failure, answer: Some("[ 2".into()), ..Call::default() },
-            Call { adjustments: vec![note.to_owned()], ..Call::default() },
+            Call { adjustments: vec![providers::PROBE_NOTE.to_owned()], ..Call::default() },
         ];
         let report =
             Some(Box::new(Report { calls, transcript: Some(stored(&json!({}))), ..Report::default() }));
