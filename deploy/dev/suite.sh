@@ -47,7 +47,7 @@ case ${1:-} in
     build
     crates/sdk/python/adapter-tests/run.sh "$BINARY" -k "$ONLY"
     ;;
-  clients) ## Runs the official OpenAI and MCP clients against three nodes, and MCP's conformance suite. Needs micromamba.
+  clients) ## Runs OpenAI, MCP and A2A clients, agent frameworks and MCP's conformance suite on nodes. Needs micromamba.
     build
     crates/gateway/client-test/run.sh -k "*$ONLY*"
     ;;
