@@ -74,6 +74,7 @@ BREAKS = (
     Break("Mend what the notes name"),
     Break("set `lifetime_max_seconds = 3600`"),
     Break("Send the access token"),
+    Break("Query `gen_ai.agent.name`"),
     Break("Emit only the application's groups"),
 )
 
