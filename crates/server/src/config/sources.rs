@@ -13,7 +13,7 @@ use super::{
 };
 
 /// Our own environment variables, each with the setting or flag that it stands for.
-pub(super) const VARIABLES: [(&str, &str); 22] = [
+pub(super) const VARIABLES: [(&str, &str); 23] = [
     ("ORCHESTRA_DATA_DIR", "`node.data_dir`"),
     ("ORCHESTRA_HTTP", "`node.http`"),
     ("ORCHESTRA_GRPC", "`node.grpc`"),
@@ -28,6 +28,7 @@ pub(super) const VARIABLES: [(&str, &str); 22] = [
     ("ORCHESTRA_CONFIG", "the path of a node's configuration file"),
     ("ORCHESTRA_URL", "`--url` on the command line"),
     ("ORCHESTRA_TOKEN", "`--token` on the command line"),
+    ("ORCHESTRA_TOKEN_FILE", "`--token-file` on the command line"),
     ("ORCHESTRA_CA", "`--ca` on the command line"),
     ("ORCHESTRA_CLIENT_CERT", "`--client-cert` on the command line"),
     ("ORCHESTRA_CLIENT_KEY", "`--client-key` on the command line"),
