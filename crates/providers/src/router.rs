@@ -4,6 +4,7 @@ mod call;
 mod embed;
 mod meter;
 mod probe;
+mod round;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 

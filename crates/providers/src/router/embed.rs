@@ -10,8 +10,9 @@ use tokio::time::Instant;
 use super::{
     Link, Router,
     meter::{Meter, add},
+    round::{Lane, Round},
 };
-use crate::{CallError, Caller, answer::Counts, gate::Gate};
+use crate::{CallError, Caller, Supervisor, answer::Counts, gate::Gate};
 
 /// Maximum number of batches of one caller in flight. Each takes a slot.
 const BATCHES_AT_ONCE: usize = 4;
@@ -123,9 +124,11 @@ impl Job<'_> {
         let (mut width, mut pauses_left) = (1, 0_u32);
         while !pending.is_empty() {
             let batches: Vec<_> = (0..width).map_while(|_| limits.cut(self.texts, &mut pending)).collect();
+            let round = self.caller.supervisor.filter(|_| batches.len() > 1).map(Round::new);
             let mut calls = Vec::with_capacity(batches.len());
-            for batch in &batches {
-                calls.push(self.send(&self.texts[batch.clone()]));
+            for (number, batch) in batches.iter().enumerate() {
+                let lane = round.as_ref().map(|round| round.lane(number));
+                calls.push(self.send(&self.texts[batch.clone()], lane));
             }
             let results = join_all(calls).await;
             let mut rate_limit = None;
@@ -161,8 +164,9 @@ impl Job<'_> {
     }
 
     /// Sends one batch when it is the caller's turn.
-    async fn send(&self, batch: &[String]) -> Result<Vec<Vec<f32>>, CallError> {
-        let meter = self.router.meter(self.link, self.caller);
+    async fn send(&self, batch: &[String], lane: Option<Lane<'_>>) -> Result<Vec<Vec<f32>>, CallError> {
+        let supervisor = lane.as_ref().map(|lane| lane as &dyn Supervisor).or(self.caller.supervisor);
+        let meter = self.router.meter(self.link, Caller { supervisor, ..self.caller });
         let calls = async {
             let (mut result, call) = embed(self.gate, &meter, batch).await;
             self.add(call);
