@@ -18,7 +18,7 @@ from google.adk.runners import Runner
 from ...durations import Duration
 from ...task import Task
 from .. import _approvals, _calls
-from . import _models, _runs, _sessions, _tools, _toolsets
+from . import _completions, _models, _runs, _sessions, _tools, _toolsets
 
 __all__ = ["OrchestraPlugin"]
 
@@ -93,6 +93,7 @@ def _refused(run_live: Callable[..., Any]) -> Callable[..., Any]:
 
 _calls.wrap(Runner, "run_async", _durable)
 _calls.wrap(Runner, "run_live", _refused)
+_completions.install()
 _models.install()
 _tools.install()
 _toolsets.install()

@@ -21,7 +21,7 @@ from google.genai import types
 from ...options import Usage
 from ...transcript import hiding
 from .. import _calls, _turns
-from . import _runs
+from . import _completions, _runs
 
 _Responses = AsyncGenerator[LlmResponse, None]
 WITHDRAWAL = FunctionTool(_turns.withdraw_approval)
@@ -145,7 +145,7 @@ def _usage(request: LlmRequest, responses: Sequence[LlmResponse]) -> Usage:
         cached_tokens=used.cached_content_token_count or 0,
         cache_written_tokens=last("cache_creation_token_count") or 0,
         reasoning_tokens=reasoning,
-        response_id=last("interaction_id") or "",
+        response_id=last("interaction_id") or next(filter(None, map(_completions.id_of, reversed(responses))), ""),
     )
 
 
