@@ -189,7 +189,8 @@ def _tls(ca: Path) -> ssl.SSLContext:
         )
         for extension in extensions:
             builder = builder.add_extension(extension, critical=isinstance(extension, x509.BasicConstraints))
-        return builder.sign(key, hashes.SHA256()).public_bytes(pem)
+        signed: bytes = builder.sign(key, hashes.SHA256()).public_bytes(pem)
+        return signed
 
     # Since Python 3.13, the usage and the identifiers of keys are required.
     signs = x509.KeyUsage(False, False, False, False, False, True, True, False, False)
