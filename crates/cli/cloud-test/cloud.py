@@ -127,7 +127,7 @@ class Cloud:
             kind = "urn:ietf:params:oauth:token-type:access_token"
             times = {"expires_in": self.lifetime, "expires_on": str(expiry)}
             about = {"token_type": "Bearer", "issued_token_type": kind, "resource": fields.get("resource", "")}
-            return 200, {"access_token": token, **times, **about}, {}
+            return 200, {"access_token": token, **times, **about}, {"metadata-flavor": "Google"}
         date = datetime.fromtimestamp(expiry, timezone.utc).strftime("%Y-%m-%dT%H:%M:%SZ")
         keys = {"AccessKeyId": "ASIAPASSING", "SecretAccessKey": f"secret-{token}", "Expiration": date}
         if "Action" not in fields:

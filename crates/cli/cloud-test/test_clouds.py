@@ -114,7 +114,7 @@ class CloudTest(unittest.TestCase):
     def ask(self, role="default", **fields):
         session = self.run_agent(role, **fields)
         self.assertEqual(session.get("output"), TEXT, session)
-        usage = session["usage"]
+        usage = self.node.call("GET", f"/v1/sessions/{session['id']}")["usage"]
         self.assertEqual((usage["tokens_in"], usage["tokens_out"]), (TOKENS_IN, TOKENS_OUT))
         self.assertGreater(usage["cost_microusd"], 0, "the model has a list price")
 
