@@ -9,6 +9,7 @@
 //! - **Not here:** what a secret is sent to, and who may use it.
 
 mod error;
+mod google;
 mod master;
 mod redactor;
 mod reference;
@@ -18,6 +19,7 @@ mod source;
 mod stores;
 
 pub use error::Error;
+pub use google::google_reason;
 pub use master::master;
 pub use redactor::{RedactedObject, Redactor};
 pub use reference::{check_reference, is_reference, is_stored};

@@ -4,12 +4,13 @@ use std::{sync::Arc, time::Duration};
 
 use google_cloud_auth::credentials::{Builder, CacheableResource, Credentials};
 use parking_lot::Mutex;
+use secrets::google_reason;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{
     check_label,
-    credentials::{Failure, Issued, causes},
+    credentials::{Failure, Issued},
 };
 use crate::Wire;
 
@@ -96,12 +97,11 @@ impl Issuer {
         let kept = self.0.lock().take().filter(|_| !anew);
         let credentials = match kept {
             Some(credentials) => credentials,
-            None => {
-                offload::blocking(|| builder().build()).map_err(|error| failure(causes(&error), false))?
-            }
+            None => offload::blocking(|| builder().build())
+                .map_err(|error| failure(google_reason(&error), false))?,
         };
         let headers = credentials.headers(http::Extensions::new()).await;
-        let headers = headers.map_err(|error| failure(causes(&error), error.is_transient()))?;
+        let headers = headers.map_err(|error| failure(google_reason(&error), error.is_transient()))?;
         let CacheableResource::New { data, .. } = headers else {
             return Err(failure("they have no token".to_owned(), true));
         };

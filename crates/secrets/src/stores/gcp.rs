@@ -7,9 +7,9 @@ use reqwest::{Method, StatusCode, header::AUTHORIZATION};
 
 use super::{
     Context,
-    endpoint::{Endpoints, bytes_at, describe, send},
+    endpoint::{Endpoints, bytes_at, send},
 };
-use crate::Error;
+use crate::{Error, google_reason};
 
 pub(super) const SCOPE: &str = "https://www.googleapis.com/auth/cloud-platform";
 
@@ -49,7 +49,7 @@ impl Gcp {
             Some(credentials) => credentials,
             None => {
                 let found = Builder::default().with_scopes([SCOPE]).build();
-                let found = found.map_err(|error| failed(describe(&error)))?;
+                let found = found.map_err(|error| failed(google_reason(&error)))?;
                 self.credentials.lock().insert(found).clone()
             }
         };
@@ -61,7 +61,7 @@ impl Gcp {
                     // The library never asks again after such an error, and the file may be replaced.
                     *self.credentials.lock() = None;
                 }
-                Err(failed(describe(&error)))
+                Err(failed(google_reason(&error)))
             }
         }
     }

@@ -334,7 +334,8 @@ fn a_service_account_reads_a_secret_of_gcp() {
     });
     // A service account signs its own tokens, so it asks nobody for one.
     let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_RSA_SHA256).unwrap().serialize_pem();
-    let account = json!({"type": "service_account", "private_key": key, "private_key_id": "1", "client_email": "a@b.example"});
+    let account = json!({"type": "service_account", "private_key": key, "private_key_id": "1",
+        "client_email": "a@b.example", "project_id": "p"});
     let account = service_account::Builder::new(account)
         .with_access_specifier(AccessSpecifier::from_scopes([gcp::SCOPE]));
     let stores = gcp.stores(Options::default(), &[]);
