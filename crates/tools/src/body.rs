@@ -1,24 +1,18 @@
-//! Reads the bodies of responses within their memory. The client unpacks them, so all sizes are those after that.
+//! Reads the bodies of responses within their memory. Limits also hold for a body that is unpacked.
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use headroom::Intake;
 use offload::offload;
-use reqwest::{
-    Response,
-    header::{CONTENT_ENCODING, CONTENT_TYPE},
-};
+use reqwest::{Response, header::CONTENT_TYPE};
 use workflow::footprint;
 
-use crate::{error::Error, secrets::Spellings};
+use crate::{compression, error::Error, secrets::Spellings};
 
 /// How much of an error's body is read, in bytes. It is more than is quoted, so that no secret is quoted in part.
 pub(crate) const ERROR_BYTES_MAX: usize = 32 << 10;
 /// How much of an error's body is quoted, in bytes.
 const QUOTED_BYTES_MAX: usize = 2 << 10;
-/// Servers also put words into `Content-Encoding` that change nothing, such as `utf-8` or `aws-chunked`.
-const COMPRESSIONS: [&str; 9] =
-    ["br", "compress", "dcb", "dcz", "deflate", "gzip", "x-compress", "x-gzip", "zstd"];
 /// Memory up to which JSON is parsed without a lease, in bytes. That takes only a moment.
 const PARSED_FREE_BYTES: usize = 1 << 20;
 
@@ -54,22 +48,7 @@ pub(crate) async fn read(
         }
         body.extend_from_slice(&piece);
     }
-    match compression(response) {
-        Some(name) if !body.is_empty() => Err(Error::permanent(
-            "malformed_output",
-            format!(
-                "the response is compressed as `{name}`, but only a single `gzip` or `deflate` is unpacked"
-            ),
-        )),
-        _ => Ok(body),
-    }
-}
-
-/// The compression that a body still has. The client removes the header of one that it unpacks.
-fn compression(response: &Response) -> Option<&str> {
-    let values = response.headers().get_all(CONTENT_ENCODING).iter().filter_map(|value| value.to_str().ok());
-    let mut names = values.flat_map(|value| value.split(',')).map(str::trim);
-    names.find(|name| COMPRESSIONS.iter().any(|known| known.eq_ignore_ascii_case(name)))
+    compression::unpack(response.headers(), body, intake, bytes_max).await
 }
 
 /// Whether a text needs no [`decode`].
@@ -96,6 +75,7 @@ pub(crate) fn decode(response: &Response, text: Bytes) -> String {
 
 /// The beginning of an error's body, for a message.
 pub(crate) fn quote(response: &Response, body: Vec<u8>, secrets: &Spellings) -> String {
+    let body = compression::beginning(response.headers(), body, ERROR_BYTES_MAX);
     let mut text = if is_utf8(response, &body) {
         String::from_utf8(body).unwrap_or_default()
     } else {

@@ -40,7 +40,9 @@ impl Client {
                 // The target of a redirect has to be checked first.
                 .redirect(reqwest::redirect::Policy::none())
                 // Compression hides a body's length, changes its `ETag` and holds events back. What arrives
-                // compressed all the same is unpacked.
+                // compressed all the same is unpacked in `compression.rs`.
+                .no_gzip()
+                .no_deflate()
                 .default_headers(
                     [(ACCEPT_ENCODING, HeaderValue::from_static("identity"))].into_iter().collect(),
                 )

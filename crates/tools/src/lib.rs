@@ -10,6 +10,7 @@
 mod access;
 mod body;
 mod client;
+mod compression;
 mod error;
 mod guard;
 mod hosts;

@@ -225,7 +225,10 @@ impl Shared {
         let challenge =
             header(&response, WWW_AUTHENTICATE.as_str()).map(|challenge| format!(" ({challenge})"));
         let (url, challenge) = (without_query(response.url()), challenge.unwrap_or_default());
-        let message = format!("{status} from the MCP server at {url}{challenge}: {text}");
+        let mut message = format!("{status} from the MCP server at {url}{challenge}: {text}");
+        if is_denied && self.route.secret.is_none() && self.route.tokens.is_none() {
+            message.push_str("; give it `oauth` or a `secret` in [tools.mcp]");
+        }
         match question {
             // Servers of earlier protocols refuse it in all kinds of ways.
             Question::Discovery if is_crash => Ok(ErrorData::internal_error(message, None)),

@@ -80,6 +80,8 @@ async fn encoded(Path(name): Path<String>) -> Response {
         "gzip" => ("text/plain", "gzip", gzip(&vec![b'x'; LEN])),
         "euros" => ("text/plain; charset=windows-1252", "identity", vec![0x80; LEN / 3 + 1]),
         "both" => ("text/csv; Charset=\"ISO-8859-1\"", "gzip", gzip(b"Z\xfcrich")),
+        "members" => ("text/plain", "X-Gzip", [gzip(b"one "), gzip(b"two")].concat()),
+        "cut" => ("text/plain", "gzip", gzip(b"one two")[..15].to_vec()),
         "deflate" => {
             let mut encoder = ZlibEncoder::new(Vec::new(), Compression::fast());
             encoder.write_all(b"[1]").unwrap();
@@ -176,6 +178,7 @@ async fn a_body_is_read_in_its_compression_and_its_charset() {
     let (server, intake) = (start().await, Arc::new(Intake::new(pool(), "a")));
     for (path, body) in [
         ("/both", json!("Zürich")),
+        ("/members", json!("one two")),
         ("/deflate", json!([1])),
         ("/wide", json!([2])),
         ("/mislabelled", json!("Zürich")),
@@ -184,8 +187,10 @@ async fn a_body_is_read_in_its_compression_and_its_charset() {
         let output = fetch(&server, path, &intake, LEN).await.unwrap();
         assert_eq!(serde_json::from_slice::<Value>(&output).unwrap()["body"], body, "{path}");
     }
-    let error = fetch(&server, "/brotli", &intake, LEN).await.unwrap_err();
-    assert_eq!((error.code, error.is_transient), ("malformed_output", false), "{error}");
+    for path in ["/brotli", "/cut"] {
+        let error = fetch(&server, path, &intake, LEN).await.unwrap_err();
+        assert_eq!((error.code, error.is_transient), ("malformed_output", false), "{error}");
+    }
 }
 
 #[tokio::test]
