@@ -353,6 +353,9 @@ class Azure(CloudTest):
         # The SDK would ask for Base64, which not every server has.
         options = {"model": model, "input": ["one"], "encoding_format": "float"}
         options["extra_body"] = {"encoding_format": openai.omit}
+        # The later comparisons have revoked the token of this provider.
+        self.ask("chat")
+        self.cloud.take()
         self.compare_vectors(model, ["one"], lambda: [client.embeddings.create(**options).data[0].embedding])
 
     def test_a_workload_identity(self):

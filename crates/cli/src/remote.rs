@@ -22,7 +22,7 @@ pub(crate) struct Remote {
     /// Bearer token.
     #[arg(long, env = "ORCHESTRA_TOKEN", hide_env_values = true, global = true)]
     pub(crate) token: Option<String>,
-    /// File with the bearer token, for one that expires: it is read again. `--token` takes precedence.
+    /// File with the bearer token, for one that expires: it is read again. A token, also in the variable, wins.
     #[arg(long, env = "ORCHESTRA_TOKEN_FILE", global = true)]
     pub(crate) token_file: Option<PathBuf>,
     #[command(flatten)]

@@ -100,7 +100,8 @@ impl Client {
     }
 
     pub(crate) fn with_token_file(self, token_file: Option<std::path::PathBuf>) -> Self {
-        Self { token_file, ..self }
+        let token = self.token.filter(|token| !token.is_empty() || token_file.is_none());
+        Self { token, token_file, ..self }
     }
 
     fn http_for(&self, url: &Url) -> &reqwest::Client {
@@ -153,9 +154,16 @@ impl Client {
         if let Some(token) = &self.token {
             request = request.bearer_auth(token);
         } else if let Some(file) = &self.token_file {
-            let token = textfile::read_to_string(file);
-            request = request
-                .bearer_auth(token.with_context(|| format!("--token-file {}", file.display()))?.trim());
+            let place = || format!("--token-file {}", file.display());
+            let text = textfile::read_to_string(file).with_context(place)?;
+            let token = text.trim();
+            let is_token = !token.is_empty() && token.bytes().all(|byte| byte.is_ascii_graphic());
+            anyhow::ensure!(
+                is_token,
+                "{}: expected only the token, on one line and without `Bearer`",
+                place()
+            );
+            request = request.bearer_auth(token);
         }
         if let Some(region) = &self.region {
             request = request.header(REGION_HEADER, region);

@@ -121,7 +121,7 @@ pub(crate) struct RunWorkerArgs {
     /// Bearer token.
     #[arg(long, env = "ORCHESTRA_TOKEN", hide_env_values = true)]
     token: Option<String>,
-    /// File with the bearer token, for one that expires: it is read again. `--token` takes precedence.
+    /// File with the bearer token, for one that expires: it is read again. A token, also in the variable, wins.
     #[arg(long, env = "ORCHESTRA_TOKEN_FILE")]
     token_file: Option<std::path::PathBuf>,
     #[command(flatten)]
@@ -276,7 +276,7 @@ pub(crate) async fn run_worker(args: RunWorkerArgs) -> anyhow::Result<ExitCode> 
         Some(path) => Some(textfile::read(path).with_context(|| path.display().to_string())?),
         None => None,
     };
-    let token_file = args.token_file.as_deref().filter(|_| args.token.is_none());
+    let token_file = args.token_file.as_deref().filter(|_| args.token.as_deref().is_none_or(str::is_empty));
     let token_source = token_file.map(sdk::TokenSource::from_file);
     let identity =
         Identity { certificate: args.certificate.read()?, version: args.worker_version, token_source };

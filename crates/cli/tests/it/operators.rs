@@ -53,7 +53,8 @@ async fn status_of_a_partial_cluster_shows_where_replicas_are() {
     for node in &placed.nodes {
         assert_eq!(node.zone, format!("zone-{}", number(node) % 3));
         assert!(node.free_bytes > 0 && node.disk_bytes >= node.free_bytes, "{node:?}");
-        assert_eq!(readiness(&cluster, number(node)).await.0, StatusCode::OK);
+        let is_ready = async || (readiness(&cluster, number(node)).await.0 == StatusCode::OK).then_some(());
+        wait_until("the node to be ready", TIMEOUT, is_ready).await.unwrap();
         let hosted = wait_until("the node to host only its own shards", TIMEOUT, async || {
             let shards = status(&cluster, number(node)).await.shards;
             let is_right = |(shard, of): (&String, &api::cluster::ShardStatus)| {

@@ -88,6 +88,10 @@ fn response_error(status: StatusCode, headers: &HeaderMap, body: &str) -> CallEr
             let message = format!("{status}: not followed to {target}; correct the provider's base_url");
             CallError { message, ..error }
         }
+        None if status == StatusCode::NOT_FOUND => {
+            let message = format!("{}; check the model's name and the provider's base_url", error.message);
+            CallError { message, ..error }
+        }
         None => error,
     }
 }

@@ -70,8 +70,12 @@ async fn a_task_and_its_client_outlive_their_first_token() {
         assert_eq!(timeout(TIMEOUT, session.result::<u8>()).await.unwrap().unwrap(), 7);
         assert_eq!(fs::read_to_string(&runs).unwrap(), "run\n");
         let mut list = Command::new(binary().unwrap());
-        let listed =
-            list.args(["sessions", "list", "--url", http]).env("ORCHESTRA_TOKEN_FILE", &file).output();
-        assert!(listed.unwrap().status.success());
+        list.args(["sessions", "list", "--url", http])
+            .env("ORCHESTRA_TOKEN", "")
+            .env("ORCHESTRA_TOKEN_FILE", &file);
+        assert!(list.output().unwrap().status.success());
+        fs::write(&next, "Bearer abc").unwrap();
+        let refused = list.env("ORCHESTRA_TOKEN_FILE", &next).output().unwrap();
+        assert!(String::from_utf8_lossy(&refused.stderr).contains("expected only the token"), "{refused:?}");
     }
 }

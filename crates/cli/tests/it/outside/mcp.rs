@@ -217,7 +217,8 @@ async fn redirects_keep_to_the_allow_list_and_the_secret_to_its_origin() {
 async fn a_list_may_have_slips_and_may_change() {
     // The tool `echo` replaces itself with `next`.
     let server = Server::start(|request, earlier| {
-        let tool = if count(earlier, "/s", "tools/call") == 0 { "echo" } else { "next" };
+        let has_echoed = earlier.iter().any(|seen| seen.message["params"]["name"] == "echo");
+        let tool = if has_echoed { "next" } else { "echo" };
         if request.is("tools/list") {
             let tools =
                 json!([{"name": "bare"}, {"name": 7}, "x", {"name": tool, "description": [], "icons": 1}]);
