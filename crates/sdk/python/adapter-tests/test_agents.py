@@ -88,11 +88,13 @@ def test_parallel_sub_agents_ask_for_approvals(framework, node, client, vendor):
 
 def test_text_reaches_clients_while_the_model_writes(framework, node, client, vendor):
     prompt, text = script([lookup("a")], "it will hold now"), StreamText()
+    # ADK's session is a part too.
+    parts_max = 4 if framework == "google_adk" else 3
     with kit.session_of(node, client, kit.desk(framework).stream, prompt) as session:
         for item in client.stream(session.id):
             text.add(item)
             if item.text.endswith("will"):
-                assert len(kit.saved(client, session)) <= 3, "the answer is not finished"
+                assert len(kit.saved(client, session)) <= parts_max, "the answer is not finished"
                 vendor.release("hold")
         assert session.result(timeout=LIMIT) == "it will hold now"
     assert list(vendor.model_calls.values()) == [1, 1] and vendor.tool_calls == {"a": 1}
