@@ -105,7 +105,9 @@ class Starter:
                 else:
                     await stream.read()
         except (grpc.aio.AioRpcError, grpc.aio.UsageError) as broken:
-            error = broken
+            # gRPC reports a connection that breaks during a write as a fault of its own, which nobody would repeat.
+            if not (isinstance(broken, grpc.aio.AioRpcError) and broken.details() == "Internal error from Core"):
+                error = broken
         finally:
             for running in (writing, stream):
                 if running is not None:
