@@ -26,6 +26,8 @@ set +a
 
 echo "--- its Python SDK"
 cd "$PREVIOUS_SOURCE/crates/sdk/python"
+# A node that has just started may answer so late that the other region seems nearer, so this test has to wait.
+sed -i 's/all(region\["acting"\] for/all(region["acting"] and region["round_trip_ms"] < 8 for/' tests/test_regions.py
 # The other files start no node. That SDK fails a start if its node dies during a write, which one test can provoke.
 PYTHONPATH=src ORCHESTRA_BINARY=$BINARY "$tools/python" -m pytest -q -p no:cacheprovider -p orchestra.pytest_plugin \
   tests/test_{sdk,agents,api,regions}.py \
