@@ -147,7 +147,9 @@ def test_the_store_does_what_it_does_in_memory(client, rng):
         yield [sorted((item.namespace, item.key, str(item.value)) for item in items) for items in found]
         yield [getattr(store.get(path, "k"), "value", None) for path in paths]
         for options in ({}, {"prefix": ("a",)}, {"suffix": ("*", "b")}, {"max_depth": 1}):
-            yield [path for path in store.list_namespaces(**options) if store.search(path)]
+            # The store in memory goes on listing a namespace that has lost its last item.
+            held = {item.namespace[: options.get("max_depth")] for item in store.search((), limit=99)}
+            yield [path for path in store.list_namespaces(**options) if path in held]
 
     assert list(read(stores[0])) == list(read(stores[1]))
     for item in stores[1].search((), limit=99):
