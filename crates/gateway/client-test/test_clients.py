@@ -82,6 +82,16 @@ class Nodes(unittest.TestCase):
         return process
 
     @classmethod
+    def start_router(cls, nodes):
+        """Serves the workflows at `cls.url`, through a router in front of these nodes."""
+        address = free_address()
+        region = f"regions.eu = {{ number = 1, urls = {json.dumps(nodes)} }}"
+        router = cls.start("router", f'region = "eu"\nlisten = "{address}"\n{region}', "router")
+        cls.url = f"http://{address}"
+        router.until_answers(f"{cls.url}/health/ready")
+        apply_workflows(cls.url)
+
+    @classmethod
     def start_node(cls, name, config, peer, *role):
         address = free_address()
         addresses = ["--http", address, "--grpc", free_address(), "--peer", peer]
@@ -94,17 +104,13 @@ class Clients(Nodes):
     @classmethod
     def setUpClass(cls):
         super().setUpClass()
-        cls.vendor, first, address = Vendor(), free_address(), free_address()
+        cls.vendor, first = Vendor(), free_address()
         cls.addClassCleanup(cls.vendor.server_close)
         config = CONFIG.format(url=cls.vendor.url)
         nodes = [cls.start_node("node-0", config, first, "--found")]
         nodes += [cls.start_node(f"node-{number}", config, free_address(), "--join", first) for number in (1, 2)]
         cls.processes, cls.urls = zip(*nodes, strict=True)
-        region = f"regions.eu = {{ number = 1, urls = {json.dumps(cls.urls)} }}"
-        router = cls.start("router", f'region = "eu"\nlisten = "{address}"\n{region}', "router")
-        cls.url = f"http://{address}"
-        router.until_answers(f"{cls.url}/health/ready")
-        apply_workflows(cls.url)
+        cls.start_router(cls.urls)
 
     def setUp(self):
         self.vendor.released.clear()

@@ -9,7 +9,7 @@ import subprocess
 import openai
 import pydantic
 from harness import ENVIRONMENT, LIMIT, free_address
-from test_clients import ADMIN, CONFIG, HERE, NPM_PROGRAMS, WEATHER, Nodes, apply_workflows
+from test_clients import ADMIN, CONFIG, HERE, NPM_PROGRAMS, WEATHER, Nodes
 from vendor import Vendor
 
 # tiktoken would download this, unless its cache has it under the hash of the URL.
@@ -21,14 +21,10 @@ class Responses(Nodes):
     @classmethod
     def setUpClass(cls):
         super().setUpClass()
-        cls.vendor, address = Vendor(), free_address()
+        cls.vendor = Vendor()
         cls.addClassCleanup(cls.vendor.server_close)
         _, node = cls.start_node("node", CONFIG.format(url=cls.vendor.url), free_address(), "--found")
-        region = f"regions.eu = {{ number = 1, urls = {json.dumps([node])} }}"
-        router = cls.start("router", f'region = "eu"\nlisten = "{address}"\n{region}', "router")
-        cls.url = f"http://{address}"
-        router.until_answers(f"{cls.url}/health/ready")
-        apply_workflows(cls.url)
+        cls.start_router([node])
 
     def setUp(self):
         self.vendor.released.clear()
