@@ -2,6 +2,7 @@
 
 use api::ApiError;
 use axum::http::{HeaderMap, StatusCode};
+use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde_json::{Value, json};
 
 use crate::http::json_rpc::{Error, INVALID_PARAMS, Message};
@@ -31,10 +32,7 @@ impl Client {
     /// Checks that the headers of a message agree with its body, by which the server acts.
     pub(super) fn new(headers: &HeaderMap, message: &Message) -> Result<Self, Error> {
         let header = |name: &str| headers.get(name).and_then(|value| value.to_str().ok()).map(str::trim);
-        let mirrors = |name: &str, value: Option<&str>| match header(name) == value {
-            true => Ok(()),
-            false => Err(Error::refused(HEADER_MISMATCH, format!("the header {name} differs from the body"))),
-        };
+        let mirrors = |name: &str, value: Option<&str>| compare(name, header(name), value);
         let has_forms = header(SESSION_HEADER).is_some_and(|session| session.starts_with(WITH_FORMS));
         let after_handshake = Self { is_stateless: false, has_tasks: false, has_forms };
         let Message::Request(method, params) = message else { return Ok(after_handshake) };
@@ -60,9 +58,12 @@ impl Client {
             ));
         }
         mirrors("mcp-method", Some(method))?;
+        let name = header("mcp-name").and_then(decoded);
         match method.as_str() {
-            "tools/call" => mirrors("mcp-name", params["name"].as_str())?,
-            "tasks/get" | "tasks/update" | "tasks/cancel" => mirrors("mcp-name", params["taskId"].as_str())?,
+            "tools/call" => compare("mcp-name", name.as_deref(), params["name"].as_str())?,
+            "tasks/get" | "tasks/update" | "tasks/cancel" => {
+                compare("mcp-name", name.as_deref(), params["taskId"].as_str())?;
+            }
             _ => {}
         }
         let has_tasks = capabilities["extensions"][TASKS].is_object();
@@ -84,6 +85,21 @@ impl Client {
         let data = || json!({"requiredCapabilities": {"extensions": {TASKS: {}}}});
         let missing = || Error::refused(MISSING_CAPABILITY, format!("the client has not declared {TASKS}"));
         self.has_tasks.then_some(()).ok_or_else(|| missing().with_data(data()))
+    }
+}
+
+fn compare(name: &str, in_header: Option<&str>, in_body: Option<&str>) -> Result<(), Error> {
+    match in_header == in_body {
+        true => Ok(()),
+        false => Err(Error::refused(HEADER_MISMATCH, format!("the header {name} differs from the body"))),
+    }
+}
+
+/// The name in a header, which a client may write as `=?base64?…?=`; `None` if that is malformed.
+fn decoded(header: &str) -> Option<String> {
+    match header.strip_prefix("=?base64?").and_then(|rest| rest.strip_suffix("?=")) {
+        Some(base64) => String::from_utf8(STANDARD.decode(base64).ok()?).ok(),
+        None => Some(header.to_owned()),
     }
 }
 
@@ -129,5 +145,31 @@ impl From<ApiError> for Error {
     fn from(error: ApiError) -> Self {
         let data = json!({"code": error.code.name});
         Self::of_api(error, INVALID_PARAMS).with_data(data)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::http::{HeaderName, HeaderValue};
+
+    use super::*;
+
+    #[test]
+    fn the_name_in_a_header_may_be_in_base64() {
+        let meta = json!({"io.modelcontextprotocol/protocolVersion": STATELESS,
+            "io.modelcontextprotocol/clientCapabilities": {}});
+        for (header, name, agrees) in [
+            ("greet", "greet", true),
+            ("=?base64?Z3JlZXQ=?=", "greet", true),
+            ("=?base64?Z3LDvMOf?=", "grüß", true),
+            ("=?base64?Z3JlZXQ=?=", "refund", false),
+            ("=?base64?!?=", "=?base64?!?=", false),
+        ] {
+            let headers =
+                [("mcp-protocol-version", STATELESS), ("mcp-method", "tools/call"), ("mcp-name", header)]
+                    .map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value)));
+            let message = Message::Request("tools/call".into(), json!({"name": name, "_meta": meta}));
+            assert_eq!(Client::new(&HeaderMap::from_iter(headers), &message).is_ok(), agrees, "{header}");
+        }
     }
 }
