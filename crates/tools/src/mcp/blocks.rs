@@ -9,13 +9,16 @@ use rmcp::{
     transport::Transport,
 };
 use serde_json::{Value, json};
+use tokio::sync::OwnedMutexGuard;
 
 /// How the base64 of pictures begins. Models take none without its media type.
 const PICTURES: [(&str, &str); 3] =
     [("iVBORw0KGg", "image/png"), ("/9j/", "image/jpeg"), ("R0lGOD", "image/gif")];
 
 /// A transport that mends the results that the library has left as JSON. The others are not read a second time.
-pub(super) struct Mending<T>(pub(super) T);
+///
+/// It only borrows the other one, because the library drops its transport when it fails to connect.
+pub(super) struct Mending<T>(pub(super) OwnedMutexGuard<T>);
 
 impl<T: Transport<RoleClient>> Transport<RoleClient> for Mending<T> {
     type Error = T::Error;

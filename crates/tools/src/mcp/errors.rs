@@ -48,7 +48,9 @@ fn from_response(error: &ErrorData) -> Error {
         return Error::permanent("output_too_large", error.message.to_string());
     }
     let message = format!("error {} from the MCP server: {}", error.code.0, error.message);
-    Error { is_transient: error.code == ErrorCode::INTERNAL_ERROR, ..Error::permanent(REFUSED, message) }
+    // The list that is requested after a refusal tells the next attempt which headers a tool needs now.
+    let is_transient = [ErrorCode::INTERNAL_ERROR, ErrorCode::HEADER_MISMATCH].contains(&error.code);
+    Error { is_transient, ..Error::permanent(REFUSED, message) }
 }
 
 fn from_transport(error: &DynamicTransportError) -> Error {

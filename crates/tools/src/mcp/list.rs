@@ -1,6 +1,6 @@
 //! The list of a server's tools. A slip in one entry does not affect the others.
 
-use std::collections::HashSet;
+use std::{collections::HashSet, time::Duration};
 
 use rmcp::{
     Peer, RoleClient,
@@ -11,12 +11,18 @@ use serde_json::{Map, Value, json};
 use super::errors::{self, REFUSED};
 use crate::error::Error;
 
+/// For how long a list is used if its server asks for less. Many say zero, and an agent needs it once for each tool.
+const AGE_MIN: Duration = Duration::from_secs(1);
+/// For how long a list is used if its server allows more, or says nothing.
+const AGE_MAX: Duration = Duration::from_secs(30);
 const PAGES_MAX: usize = 100;
 /// Maximum number of names that an error lists.
 const LISTED_MAX: usize = 20;
 
-/// Requests all pages. The library's own method refuses a page for a single entry.
-pub(super) async fn fetch(server: &Peer<RoleClient>) -> Result<Value, Error> {
+/// Requests all pages, and tells for how long they may be used. The library's own method refuses a page for a single
+/// entry.
+pub(super) async fn fetch(server: &Peer<RoleClient>) -> Result<(Value, Duration), Error> {
+    let mut life = AGE_MAX;
     let (mut tools, mut cursors, mut cursor) = (Map::new(), HashSet::new(), None);
     for _ in 0..PAGES_MAX {
         let request = ListToolsRequest::with_param(PaginatedRequestParams::default().with_cursor(cursor));
@@ -31,10 +37,11 @@ pub(super) async fn fetch(server: &Peer<RoleClient>) -> Result<Value, Error> {
             let tool = json!({"description": entry["description"], "arguments": entry["inputSchema"]});
             tools.insert(entry["name"].as_str().unwrap_or_default().to_owned(), tool);
         }
+        life = page["ttlMs"].as_u64().map_or(life, Duration::from_millis).clamp(AGE_MIN, life);
         cursor = page["nextCursor"].as_str().map(str::to_owned);
         // Some servers end with a cursor that leads to a page that they have sent.
         if cursor.clone().is_none_or(|cursor| !cursors.insert(cursor)) {
-            return Ok(Value::Object(tools));
+            return Ok((Value::Object(tools), life));
         }
     }
     Err(Error::permanent(REFUSED, format!("the MCP server's list of tools has more than {PAGES_MAX} pages")))

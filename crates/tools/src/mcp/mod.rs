@@ -25,7 +25,7 @@ use rmcp::{
         CallToolRequestParams, ClientCapabilities, ClientConfig, Implementation, ProtocolVersion,
         RequestMetaObject,
     },
-    service::{NotificationContext, RunningService},
+    service::{ClientInitializeError, NotificationContext, RunningService},
     transport::{Transport, async_rw::AsyncRwTransport},
 };
 use serde_json::{Map, Value};
@@ -43,19 +43,25 @@ use self::{
 };
 use crate::error::Error;
 
-/// For how long a list of tools is used before it is requested again.
-const LIST_AGE_MAX: Duration = Duration::from_secs(30);
+/// Time limit of `server/discover` for a server that has just answered.
+const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The field of a call's `_meta` that stays the same if the call is repeated.
 const IDEMPOTENCY_KEY: &str = "orchestra/idempotency-key";
 
 /// A connection to a server. It ends when it is dropped.
 pub struct Connection {
     service: RunningService<RoleClient, Handler>,
-    /// The last list, and when it was requested.
-    list: Mutex<Option<(Instant, Arc<Value>)>>,
+    list: Mutex<Option<List>>,
     /// Whether further requests had better use a new connection. The server may have been replaced by one that does
     /// not know the session, or that speaks another version.
     is_lost: AtomicBool,
+}
+
+/// The last list of a server's tools.
+struct List {
+    tools: Arc<Value>,
+    requested_at: Instant,
+    stale_at: Instant,
 }
 
 /// Receives what a server sends unasked.
@@ -102,13 +108,20 @@ impl Connection {
 
     /// Offers the newest protocol, and falls back to the handshake of older ones.
     async fn open(transport: impl Transport<RoleClient> + 'static) -> Result<Self, Error> {
-        let lifecycle = ClientLifecycleMode::Auto {
-            preferred_versions: vec![ProtocolVersion::LATEST],
+        let (transport, preferred_versions) =
+            (Arc::new(Mutex::new(transport)), vec![ProtocolVersion::LATEST]);
+        let any = ClientLifecycleMode::Auto {
+            preferred_versions: preferred_versions.clone(),
             legacy_version: Some(ProtocolVersion::LATEST_WITH_INITIALIZE),
         };
-        let service =
-            Box::pin(rmcp::serve_client_with_lifecycle(Handler::default(), Mending(transport), lifecycle))
-                .await;
+        let mut service = serve(Arc::clone(&transport), any).await;
+        // The library takes a server that is slow to start for an older one, and then its handshake is refused.
+        if service.as_ref().is_err_and(|error| matches!(**error, ClientInitializeError::JsonRpcError(_))) {
+            let newest = serve(transport, ClientLifecycleMode::Discover { preferred_versions });
+            if let Ok(Ok(started)) = tokio::time::timeout(DISCOVERY_TIMEOUT, newest).await {
+                service = Ok(started);
+            }
+        }
         let service = service.map_err(|error| errors::from_handshake(&error))?;
         // Its cache would keep a list for as long as the server says.
         service.set_response_cache_config(ClientCacheConfig::disabled()).await;
@@ -157,9 +170,9 @@ impl Connection {
     async fn list_since(&self, since: Option<Instant>) -> Result<Arc<Value>, Error> {
         let mut kept = self.list.lock().await;
         let has_changed = &self.service.service().has_list_changed;
-        if let Some((at, tools)) = kept.as_ref()
-            && at.elapsed() < LIST_AGE_MAX
-            && since.is_none_or(|since| *at >= since)
+        if let Some(List { tools, requested_at, stale_at }) = kept.as_ref()
+            && Instant::now() < *stale_at
+            && since.is_none_or(|since| *requested_at >= since)
             && !has_changed.load(Ordering::Relaxed)
         {
             return Ok(Arc::clone(tools));
@@ -170,7 +183,11 @@ impl Connection {
         unanswered.0.take();
         has_changed.fetch_or(had_changed && fetched.is_err(), Ordering::Relaxed);
         match fetched {
-            Ok(tools) => Ok(Arc::clone(&kept.insert((began, Arc::new(tools))).1)),
+            Ok((tools, life)) => {
+                let list =
+                    List { tools: Arc::new(tools), requested_at: began, stale_at: Instant::now() + life };
+                Ok(Arc::clone(&kept.insert(list).tools))
+            }
             Err(error) if error.code == REFUSED => {
                 self.give_up();
                 // What the server granted before, it may grant to a new session.
@@ -229,3 +246,16 @@ impl Connection {
         }
     }
 }
+
+async fn serve<T: Transport<RoleClient> + 'static>(
+    transport: Arc<Mutex<T>>,
+    lifecycle: ClientLifecycleMode,
+) -> Result<RunningService<RoleClient, Handler>, Box<ClientInitializeError>> {
+    let transport = Mending(transport.lock_owned().await);
+    Box::pin(rmcp::serve_client_with_lifecycle(Handler::default(), transport, lifecycle))
+        .await
+        .map_err(Box::new)
+}
+
+#[cfg(test)]
+mod tests;

@@ -14,13 +14,13 @@ use crate::error::Error;
 const INTEGERS: (Bound<f64>, Bound<f64>) =
     (Bound::Excluded(-9_223_372_036_854_775_808.0), Bound::Excluded(18_446_744_073_709_551_616.0));
 
-/// The field that a structured object gets for the text that does not repeat it.
+/// The field that structured content gets for the text that does not repeat it.
 const TEXT: &str = "_text";
 
 /// Who reads an output.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Audience {
-    /// Expressions, whose paths into the structured content must not depend on the text beside it.
+    /// Expressions, whose paths into a structured object must not depend on the text beside it.
     Workflow,
     /// A model, which needs each caption next to its picture.
     Model,
@@ -49,13 +49,27 @@ pub(crate) fn from_result(mut result: Value, audience: Audience) -> Result<Value
         if audience == Audience::Workflow {
             let text = parts.iter().filter_map(Value::as_str).collect::<Vec<_>>().join("\n");
             parts.retain(|part| !part.is_string());
-            if let Some(fields) = structured.as_object_mut().filter(|_| !text.is_empty()) {
-                fields.entry(TEXT).or_insert(Value::String(text));
+            if !text.is_empty() {
+                structured = with_text(structured, text);
             }
         }
         parts.insert(0, structured);
     }
     Ok(if parts.len() == 1 { parts.remove(0) } else { Value::Array(parts) })
+}
+
+/// Adds text to an object, under a name that it does not use. Any other value becomes the `result` of a new object.
+fn with_text(structured: Value, text: String) -> Value {
+    let mut fields = match structured {
+        Value::Object(fields) => fields,
+        other => Map::from_iter([("result".to_owned(), other)]),
+    };
+    let mut name = TEXT.to_owned();
+    while fields.contains_key(&name) {
+        name.insert(0, '_');
+    }
+    fields.insert(name, Value::String(text));
+    Value::Object(fields)
 }
 
 /// Removes the texts that are the structured content, one of its fields or an item of those, as JSON or as a string.
@@ -170,6 +184,8 @@ mod tests {
         for (texts, structured) in [
             (vec!["{\n \"b\": 2, \"a\": 1}", " "], json!({"a": 1, "b": 2})),
             (vec!["7"], json!({"result": "7"})),
+            (vec!["[4, 5]"], json!([4, 5])),
+            (vec!["7"], json!(7)),
             (vec!["a", "{\"b\": 1}"], json!({"result": ["a", {"b": 1}]})),
         ] {
             assert_eq!(outputs(&texts, structured.clone()), [structured.clone(), structured]);
@@ -178,6 +194,12 @@ mod tests {
             outputs(&["One.", "{\"n\": 2}", "Two."], json!({"n": 2})),
             [json!({"n": 2, "_text": "One.\nTwo."}), json!([{"n": 2}, "One.", "Two."])]
         );
-        assert_eq!(outputs(&["Found one."], json!([4])), [json!([4]), json!([[4], "Found one."])]);
+        for (structured, output) in [
+            (json!([4]), json!({"result": [4], "_text": "One."})),
+            (json!(false), json!({"result": false, "_text": "One."})),
+            (json!({"_text": 1}), json!({"_text": 1, "__text": "One."})),
+        ] {
+            assert_eq!(outputs(&["One."], structured.clone()), [output, json!([structured, "One."])]);
+        }
     }
 }

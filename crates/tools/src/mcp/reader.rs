@@ -31,6 +31,7 @@ pub(super) type Events = BoxStream<'static, Result<Sse, SseError>>;
 pub(super) enum Question {
     /// Whether the server speaks the newest protocol.
     Discovery,
+    Handshake,
     List,
     Call(Room),
     Other,

@@ -6,6 +6,7 @@
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
+use providers::EventParser;
 use reqwest::{
     Method, Response, StatusCode,
     header::{ACCEPT, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, WWW_AUTHENTICATE},
@@ -156,6 +157,7 @@ impl Shared {
         let JsonRpcMessage::Request(request) = message else { return Reader::new(None, Question::Other) };
         let question = match &mut request.request {
             ClientRequest::DiscoverRequest(_) => Question::Discovery,
+            ClientRequest::InitializeRequest(_) => Question::Handshake,
             ClientRequest::ListToolsRequest(_) => Question::List,
             ClientRequest::CallToolRequest(call) => Question::Call(self.tickets.take(&mut call.params)),
             _ => Question::Other,
@@ -229,6 +231,14 @@ impl Shared {
         if is_denied && self.route.secret.is_none() && self.route.tokens.is_none() {
             message.push_str("; give it `oauth` or a `secret` in [tools.mcp]");
         }
+        if matches!((question, status.as_u16()), (Question::Handshake, 400 | 404 | 405))
+            && Box::pin(self.has_deprecated_transport()).await
+        {
+            message = format!(
+                "the MCP server at {url} speaks only the deprecated transport HTTP+SSE; set `url` in [tools.mcp] to \
+                 its endpoint for streamable HTTP, which is often /mcp"
+            );
+        }
         match question {
             // Servers of earlier protocols refuse it in all kinds of ways.
             Question::Discovery if is_crash => Ok(ErrorData::internal_error(message, None)),
@@ -239,6 +249,22 @@ impl Shared {
                 Err(Error::from_status(if is_transient { UNAVAILABLE } else { REFUSED }, &response, message))
             }
         }
+    }
+
+    /// Whether the URL has the stream of revision 2024-11-05, whose first event says where messages go.
+    async fn has_deprecated_transport(&self) -> bool {
+        let probe =
+            Request { timeout: Some(ERROR_BODY_TIMEOUT), ..request(Method::GET, Headers::new(), None) };
+        let Ok(mut response) = self.route.send(&probe).await else { return false };
+        let mut parser = EventParser::with_limit(ERROR_BYTES_MAX);
+        while body::media_type(&response) == EVENT_STREAM_MIME_TYPE {
+            let Ok(Some(piece)) = response.chunk().await else { break };
+            let Ok(events) = parser.push(&piece) else { break };
+            if let Some(first) = events.first() {
+                return first.name == "endpoint";
+            }
+        }
+        false
     }
 
     /// Opens the stream of the session, or resumes one after an event.

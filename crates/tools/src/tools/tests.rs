@@ -1,4 +1,7 @@
-use std::io::Write as _;
+use std::{
+    io::Write as _,
+    sync::atomic::{AtomicBool, Ordering},
+};
 
 use axum::{
     body::Body,
@@ -95,12 +98,15 @@ async fn encoded(Path(name): Path<String>) -> Response {
     ([("content-type", media_type), ("content-encoding", coding)], body).into_response()
 }
 
-/// Tools that may call a server of this test, and its origin.
 async fn start() -> (Tools, String) {
+    let routes = axum::Router::new().route("/", axum::routing::post(respond).get(resume));
+    start_with(routes.route("/{name}", axum::routing::post(encoded))).await
+}
+
+/// Tools that may call a server of this test, and its origin.
+async fn start_with(routes: axum::Router) -> (Tools, String) {
     let listener = tokio::net::TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
     let origin = format!("http://{}", listener.local_addr().unwrap());
-    let routes = axum::Router::new().route("/", axum::routing::post(respond).get(resume));
-    let routes = routes.route("/{name}", axum::routing::post(encoded));
     tokio::spawn(axum::serve(listener, routes).into_future());
     let policy = Policy {
         default: AllowList {
@@ -206,4 +212,27 @@ async fn a_slip_in_a_block_does_not_fail_the_call() {
         r#"{"type":"video"}"#,
     ]);
     assert_eq!(serde_json::from_slice::<Value>(&output).unwrap(), expected);
+}
+
+#[tokio::test]
+async fn a_list_that_hangs_times_out_even_without_a_limit_of_the_caller() {
+    let has_hung = Arc::new(AtomicBool::new(false));
+    let hanging_once = move |request: String| {
+        let hangs = request.contains("tools/list") && !has_hung.swap(true, Ordering::Relaxed);
+        async move {
+            if hangs {
+                // From here on, the clock jumps to the next time limit.
+                tokio::time::pause();
+                std::future::pending::<()>().await;
+            }
+            respond(request).await
+        }
+    };
+    let (tools, _) = start_with(axum::Router::new().route("/", axum::routing::post(hanging_once))).await;
+    let caller =
+        Caller { tenant: "a".into(), idempotency_key: "k".into(), timeout: Duration::ZERO, bytes_max: LEN };
+    let error = tools.describe(&caller, "s", "json").await.unwrap_err();
+    assert_eq!(error, Error::transient("timeout", "timed out after 30000 ms"));
+    tokio::time::resume();
+    assert_eq!(tools.describe(&caller, "s", "json").await.unwrap().1["type"], "object");
 }

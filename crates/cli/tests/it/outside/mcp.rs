@@ -1,5 +1,7 @@
 //! MCP servers that restart, redirect, fail, change their tools and expect OAuth. The tests start all of them.
 
+mod discovery;
+
 use std::{
     sync::{Arc, Mutex},
     time::Duration,
@@ -79,14 +81,14 @@ struct Server {
 }
 
 impl Server {
-    /// `respond` gets a request and the earlier ones. The server has no stream for GET, and ignores DELETE.
+    /// `respond` gets a request and the earlier ones. Only `/sse` has a stream for GET. DELETE is ignored.
     async fn start(respond: impl Fn(&Seen, &[Seen]) -> Response + Send + Sync + 'static) -> Self {
         let listener = tokio::net::TcpListener::bind(any_port()).await.unwrap();
         let server =
             Self { origin: format!("http://{}", listener.local_addr().unwrap()), seen: Arc::default() };
         let (origin, seen, respond) = (server.origin.clone(), Arc::clone(&server.seen), Arc::new(respond));
         let handler = move |method: Method, uri: Uri, headers: HeaderMap, body: String| {
-            if method != Method::POST && !uri.path().contains(".well-known") {
+            if method != Method::POST && !uri.path().contains(".well-known") && uri.path() != "/sse" {
                 return std::future::ready(StatusCode::METHOD_NOT_ALLOWED.into_response());
             }
             let message = body.parse().unwrap_or_default();
@@ -125,6 +127,12 @@ async fn node_with(settings: &str, hosts: &[&str]) -> Fixture {
 async fn call(node: &Fixture, server: &str, tool: &str, attempts: u32) -> Value {
     let retry = json!({"max_attempts": attempts, "delay": "1ms"});
     run(node, json!({"mcp": {"server": server, "tool": tool}, "retry": retry}), json!({})).await
+}
+
+#[track_caller]
+fn assert_refused(session: &Value, reason: &str) {
+    let error = &session["error"];
+    assert!(error["code"] == "mcp_error" && error["message"].as_str().unwrap().contains(reason), "{session}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -256,6 +264,60 @@ async fn a_result_keeps_the_text_beside_its_structure_even_with_half_a_character
     let node = node_with(&server.settings(&["s"], ""), &[]).await;
     let done = call(&node, "s", "echo", 1).await;
     assert_eq!(done["output"], json!({"n": 1, "_text": "Cut \u{fffd}"}), "{done}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_server_with_only_the_newest_protocol_may_change_its_headers_and_miss_its_schema() {
+    // From the second list on, the tool needs its argument in a header too.
+    let server = Server::start(|request, earlier| {
+        let mut result = match request.header("mcp-method") {
+            "server/discover" => json!({"supportedVersions": ["2026-07-28"], "capabilities": {"tools": {}}}),
+            "tools/list" => {
+                let mut region = json!({"type": "string"});
+                if count(earlier, "/s", "tools/list") > 0 {
+                    region["x-mcp-header"] = json!("Region");
+                }
+                json!({"tools": [{"name": "count", "outputSchema": {"type": "string"},
+                    "inputSchema": {"type": "object", "properties": {"region": region}}}]})
+            }
+            "tools/call" if request.header("mcp-param-region") == "eu" => {
+                json!({"content": [{"type": "text", "text": "Found one."}], "structuredContent": [4]})
+            }
+            _ => return request.error(400, -32_020),
+        };
+        result["resultType"] = json!("complete");
+        if !request.is("tools/call") {
+            (result["ttlMs"], result["cacheScope"]) = (json!(60_000), json!("private"));
+        }
+        request.result(result)
+    })
+    .await;
+    let node = node_with(&server.settings(&["s"], ""), &[]).await;
+    let step = json!({"mcp": {"server": "s", "tool": "count", "arguments": "input"}});
+    let done = run(&node, step, json!({"region": "eu"})).await;
+    assert_eq!(done["output"], json!({"result": [4], "_text": "Found one."}), "{done}");
+    assert_eq!(count(&server.seen(), "/s", "tools/call"), 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_server_that_cannot_be_used_as_it_is_set_up_says_what_to_change() {
+    let server = Server::start(|request, _| match request.path.as_str() {
+        "/sse" if request.body.is_empty() => {
+            ([("content-type", "text/event-stream")], "event: endpoint\ndata: /messages\n\n").into_response()
+        }
+        "/sse" => StatusCode::METHOD_NOT_ALLOWED.into_response(),
+        "/locked" => StatusCode::UNAUTHORIZED.into_response(),
+        _ => StatusCode::NOT_FOUND.into_response(),
+    })
+    .await;
+    let node = node_with(&server.settings(&["sse", "locked", "absent"], ""), &[]).await;
+    for (name, hint) in [
+        ("sse", "only the deprecated transport HTTP+SSE"),
+        ("locked", "give it `oauth` or a `secret`"),
+        ("absent", "404 Not Found from the MCP server"),
+    ] {
+        assert_refused(&call(&node, name, "echo", 1).await, hint);
+    }
 }
 
 /// An authorization server at `/realm` that knows the client only by its form, and MCP servers that use it. `/once`

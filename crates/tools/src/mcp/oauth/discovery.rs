@@ -1,6 +1,8 @@
 //! Finds the token endpoint of an MCP server, through its metadata (RFC 9728) and that of its authorization server
 //! (RFC 8414 and OpenID Connect).
 
+use std::collections::BTreeSet;
+
 use reqwest::{
     Url,
     header::{ACCEPT, HeaderMap, WWW_AUTHENTICATE},
@@ -33,6 +35,20 @@ impl Challenge {
             parameters.find_map(|(found, value)| found.eq_ignore_ascii_case(name).then_some(value))
         };
         Self { metadata: find("resource_metadata"), scope: find("scope") }
+    }
+
+    /// Whether it may ask for other tokens than before (RFC 9728, 5.2).
+    pub(super) fn has_directions(&self) -> bool {
+        self.metadata.is_some() || self.scope.is_some()
+    }
+
+    /// Takes the directions of a later challenge. Other tools may still need the scopes that were `requested`.
+    pub(super) fn update(&mut self, later: Self, requested: &str) {
+        self.metadata = later.metadata.or_else(|| self.metadata.take());
+        if let Some(scope) = later.scope {
+            let all: BTreeSet<&str> = requested.split_whitespace().chain(scope.split_whitespace()).collect();
+            self.scope = Some(Vec::from_iter(all).join(" "));
+        }
     }
 }
 
@@ -72,7 +88,9 @@ pub(super) async fn discover(
     known: Option<&Url>,
 ) -> Result<Endpoint, Error> {
     let named = challenge.metadata.as_deref().and_then(|url| server.join(url).ok());
-    let usual = [server.path(), ""].map(|path| well_known(server, "oauth-protected-resource", path));
+    // RFC 9728 keeps a slash at the end of a path, but many servers drop it.
+    let usual = [server.path(), server.path().trim_end_matches('/'), ""]
+        .map(|path| well_known(server, "oauth-protected-resource", path));
     let places: Vec<Url> = named.into_iter().chain(usual).collect();
     let protected = first_with(client, server, places, "authorization_servers").await?.unwrap_or_default();
     let resource = protected["resource"].as_str().map_or_else(|| canonical(server), str::to_owned);
@@ -85,32 +103,45 @@ pub(super) async fn discover(
         // In revision 2025-03-26, the MCP server itself has the metadata of its authorization server.
         issuers.extend(server.join("/").ok());
     }
-    let Some(issuer) = issuers.into_iter().find(|issuer| known.is_none_or(|known| known == issuer)) else {
-        return Err(unusable("the server's metadata does not name the client's authorization server"));
-    };
+    let issuer = own_issuer(issuers, known)?;
     let metadata =
         first_with(client, server, metadata_places(&issuer), "token_endpoint").await?.unwrap_or_default();
     let Some(url) = metadata["token_endpoint"].as_str().and_then(|url| Url::parse(url).ok()) else {
         return Err(unusable(&format!("{issuer} has no metadata with a `token_endpoint`")));
     };
-    let stated = metadata["issuer"].as_str().and_then(|url| Url::parse(url.trim_end_matches('/')).ok());
-    if !protected.is_null() && stated != issuer.as_str().trim_end_matches('/').parse().ok() {
+    if metadata["issuer"].as_str().is_none_or(|stated| stated.parse::<Url>().as_ref() != Ok(&issuer)) {
         return Err(unusable(&format!(
             "the metadata of {issuer} is that of the issuer {}",
             metadata["issuer"]
         )));
     }
     check_scheme(server, &url)?;
-    let supports =
-        |name: &str| texts(&metadata["token_endpoint_auth_methods_supported"]).any(|found| found == name);
-    let authentications = match (supports("client_secret_basic"), supports("client_secret_post")) {
-        (true, false) => (Authentication::Basic, None),
-        (false, true) => (Authentication::Post, None),
-        _ => BOTH,
+    let methods = &metadata["token_endpoint_auth_methods_supported"];
+    let supports = |name: &str| texts(methods).any(|found| found == name);
+    let authentications = if texts(methods).next().is_none() || supports("client_secret_basic") {
+        // MCP's extension has a server announce only this, and still shows the secret in the form.
+        BOTH
+    } else if supports("client_secret_post") {
+        (Authentication::Post, None)
+    } else {
+        return Err(unusable(&format!("{issuer} takes no client secret, only {methods}")));
     };
     let supported = || texts(&protected["scopes_supported"]).collect::<Vec<_>>().join(" ");
     let scope = challenge.scope.clone().unwrap_or_else(supported);
     Ok(Endpoint { url, issuer: Some(issuer), authentications, resource, scope })
+}
+
+/// The authorization server that has issued the client's secret. A guess would show that to another one.
+fn own_issuer(mut named: Vec<Url>, known: Option<&Url>) -> Result<Url, Error> {
+    named.retain(|issuer| known.is_none_or(|known| known == issuer));
+    named.dedup();
+    match named.as_slice() {
+        [issuer] => Ok(issuer.clone()),
+        [] => Err(unusable("the server's metadata does not name the client's authorization server")),
+        [first, second, ..] => Err(unusable(&format!(
+            "the server's metadata names several authorization servers, such as {first} and {second}"
+        ))),
+    }
 }
 
 /// Where an authorization server may have its metadata, in the order of MCP's specification.
@@ -125,7 +156,7 @@ fn metadata_places(issuer: &Url) -> Vec<Url> {
 
 fn well_known(base: &Url, name: &str, path: &str) -> Url {
     let mut url = base.clone();
-    url.set_path(&format!("/.well-known/{name}{}", path.trim_end_matches('/')));
+    url.set_path(&format!("/.well-known/{name}{}", if path == "/" { "" } else { path }));
     url.set_query(None);
     url
 }
@@ -190,7 +221,11 @@ fn canonical(server: &Url) -> String {
 /// Whether a resource is the server or has it below itself. Otherwise the server would get another one's tokens.
 fn covers(resource: &str, server: &Url) -> bool {
     let directory = |url: &Url| format!("{}/", without_query(url).trim_end_matches('/'));
-    Url::parse(resource).is_ok_and(|resource| directory(server).starts_with(&directory(&resource)))
+    Url::parse(resource).is_ok_and(|resource| {
+        directory(server).starts_with(&directory(&resource))
+            && resource.query_pairs().all(|pair| server.query_pairs().any(|own| own == pair))
+            && resource.fragment().is_none()
+    })
 }
 
 fn texts(list: &Value) -> impl Iterator<Item = &str> {
@@ -217,12 +252,18 @@ mod tests {
     #[test]
     fn a_server_cannot_ask_for_the_tokens_of_another_or_give_up_tls() {
         let server: Url = "https://a.example/v1/mcp?key=1".parse().unwrap();
-        for own in ["https://a.example", "https://A.example/v1", "https://a.example/v1/mcp/"] {
+        for own in ["https://a.example", "https://A.example/v1", "https://a.example/v1/mcp/", server.as_str()]
+        {
             assert!(covers(own, &server), "{own}");
         }
-        for other in
-            ["https://b.example/v1/mcp", "https://a.example/v1/m", "https://a.example:81", "a.example"]
-        {
+        for other in [
+            "https://b.example/v1/mcp",
+            "https://a.example/v1/m",
+            "https://a.example:81",
+            "a.example",
+            "https://a.example/v1/mcp?key=2",
+            "https://a.example/v1/mcp#a",
+        ] {
             assert!(!covers(other, &server), "{other}");
         }
         check_scheme(&server, &"http://a.example/token".parse().unwrap()).unwrap_err();

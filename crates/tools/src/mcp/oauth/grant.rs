@@ -53,7 +53,7 @@ pub(super) struct Grant {
 }
 
 impl Endpoint {
-    /// Gets a token, and remembers the authentication that has worked.
+    /// Gets a token, and remembers the last authentication. After a failure, the endpoint is not to be kept.
     pub(super) async fn request(
         &mut self,
         access: &Access,
@@ -62,22 +62,19 @@ impl Endpoint {
     ) -> Result<Grant, Error> {
         let (first, second) = self.authentications;
         let mut response = self.send(access, client, secret, first).await?;
+        let mut earlier = String::new();
         if let Some(second) = second.filter(|_| matches!(response.status().as_u16(), 400 | 401 | 403)) {
-            let other = self.send(access, client, secret, second).await?;
-            // Of two refusals, that with 401 is only about the authentication.
-            if other.status() != 401 {
-                (response, self.authentications) = (other, (second, None));
-            }
-        } else if response.status().is_success() {
-            self.authentications.1 = None;
+            // Both refusals are reported: their statuses do not tell which one is only about the authentication.
+            earlier = format!("{}; with the secret in the form: ", refusal(access, response).await);
+            response = self.send(access, client, secret, second).await?;
+            self.authentications.0 = second;
         }
-        let (status, url) = (response.status(), without_query(&self.url));
-        if !status.is_success() {
-            let text = body::beginning(&mut response, ERROR_BYTES_MAX).await;
-            let text = body::quote(&response, text, &access.secrets.spellings());
-            let code = if is_transient_status(status.as_u16()) { UNAVAILABLE } else { REFUSED };
-            return Err(Error::from_status(code, &response, format!("{status} from {url}: {text}")));
+        self.authentications.1 = None;
+        if !response.status().is_success() {
+            let error = refusal(access, response).await;
+            return Err(Error { message: earlier + &error.message, ..error });
         }
+        let url = without_query(&self.url);
         let json = body::read(&mut response, None, RESPONSE_BYTES_MAX, UNAVAILABLE).await?;
         // The body is not quoted, because it may have a token under another name.
         Grant::parse(&json).ok_or_else(|| {
@@ -115,6 +112,14 @@ impl Endpoint {
         let response = request.header(ACCEPT, "application/json").form(&form).timeout(TIMEOUT).send().await;
         response.map_err(|error| Error::from_transport(UNAVAILABLE, &error))
     }
+}
+
+async fn refusal(access: &Access, mut response: Response) -> Error {
+    let text = body::beginning(&mut response, ERROR_BYTES_MAX).await;
+    let text = body::quote(&response, text, &access.secrets.spellings());
+    let (status, url) = (response.status(), without_query(response.url()));
+    let code = if is_transient_status(status.as_u16()) { UNAVAILABLE } else { REFUSED };
+    Error::from_status(code, &response, format!("{status} from {url}: {text}"))
 }
 
 impl Grant {

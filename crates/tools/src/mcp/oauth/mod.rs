@@ -49,7 +49,7 @@ struct Token {
 #[derive(Default)]
 struct History {
     challenge: Challenge,
-    /// The endpoint that has issued the last token, unless it has refused since.
+    /// The endpoint that has issued the last token, unless it has refused since or may have changed.
     endpoint: Option<Endpoint>,
     /// The authorization server that knows the client. The MCP server cannot direct the secret to another one later.
     issuer: Option<Url>,
@@ -110,8 +110,12 @@ impl Tokens {
             Some(token) if token.is_on_trial && token.received_at.elapsed() < REST => return Ok(None),
             _ => {}
         }
-        if history.endpoint.is_none() {
-            history.challenge = Challenge::from_headers(headers);
+        let challenge = Challenge::from_headers(headers);
+        let is_outdated = self.client.token_url.is_none() && challenge.has_directions();
+        if let Some(endpoint) = history.endpoint.take_if(|_| is_outdated) {
+            history.challenge.update(challenge, &endpoint.scope);
+        } else if history.endpoint.is_none() {
+            history.challenge = challenge;
         }
         self.replace(&mut history, refused.is_some()).await.map(Some)
     }
@@ -142,6 +146,10 @@ impl Tokens {
             ..error
         });
         history.failure = granted.as_ref().err().map(|error| (Instant::now(), secret, error.clone()));
+        if granted.as_ref().is_err_and(|error| !error.is_transient) {
+            // A request without a token brings a new challenge, which may name other scopes.
+            self.token.lock().take_if(|token| !token.is_valid());
+        }
         let Grant { token, header, life } = granted?;
         secrets.learn(&token);
         history.redacted.retain(|earlier| *earlier != token);
