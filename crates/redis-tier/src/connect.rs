@@ -10,10 +10,10 @@ use redis::{
 use tokio::time;
 use tokio_rustls::rustls::crypto::aws_lc_rs;
 
-use crate::{Certificates, Location, Options, location::Servers};
+use crate::{Certificates, Location, Options, location::Servers, sentinel::Discovery};
 
 /// Deadline for a connection to one server, with TLS and authentication. Nobody waits for it.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Why there is no connection.
 #[derive(Debug, thiserror::Error)]
@@ -24,8 +24,10 @@ pub(crate) enum Failure {
     Timeout(Duration),
     #[error("{path}: {source}")]
     File { path: PathBuf, source: std::io::Error },
-    #[error("no Sentinel names a master `{master}`{}", .last.as_ref().map(|error| format!("; the last one failed: {error}")).unwrap_or_default())]
-    NoMaster { master: String, last: Option<Box<Failure>> },
+    #[error("no Sentinel can be asked; the last one failed: {0}")]
+    NoSentinel(Box<Failure>),
+    #[error("no Sentinel names a master `{0}`")]
+    NoMaster(String),
     #[error("a Sentinel names {host}:{port} as the master, but that is a replica")]
     Replica { host: String, port: u16 },
 }
@@ -74,30 +76,23 @@ pub(crate) async fn within<T>(
 }
 
 /// Connects to a server, to the master that the Sentinels name, or to a cluster.
-pub(crate) async fn connect(options: &Options) -> Result<Wire, Failure> {
+pub(crate) async fn connect(options: &Options, discovery: &mut Discovery) -> Result<Wire, Failure> {
     let Options { location, certificates, .. } = options;
     let certificates = if location.tls { Some(read(certificates)?) } else { None };
     let certificates = certificates.as_ref();
-    let login = RedisConnectionInfo::default().set_db(location.database.into());
-    let login = with_credentials(login, location);
+    let login = login(location);
     let address = match &location.servers {
         Servers::Single(host, port) => address(host, *port, location.tls),
         Servers::Socket(path) => ConnectionAddr::Unix(path.clone()),
         Servers::Sentinels { hosts, master } => {
-            let (host, port) = ask_sentinels(hosts, master, location, certificates).await?;
-            let mut connection =
-                connect_server(address(&host, port, location.tls), login, certificates).await?;
-            if is_replica(&mut connection).await {
-                return Err(Failure::Replica { host, port });
-            }
-            return Ok(Wire::Server(connection));
+            return discovery.connect((hosts, master), location, certificates).await.map(Wire::Server);
         }
         Servers::Cluster(hosts) => return connect_cluster(hosts, &login, location.tls, certificates).await,
     };
     Ok(Wire::Server(connect_server(address, login, certificates).await?))
 }
 
-async fn connect_server(
+pub(crate) async fn connect_server(
     address: ConnectionAddr,
     login: RedisConnectionInfo,
     certificates: Option<&TlsCertificates>,
@@ -130,48 +125,7 @@ async fn connect_cluster(
     Ok(Wire::Cluster(Box::new(within(CONNECT_TIMEOUT, client.get_async_connection()).await?)))
 }
 
-/// The address of the master, from the first Sentinel that knows it.
-async fn ask_sentinels(
-    hosts: &[(String, u16)],
-    master: &str,
-    location: &Location,
-    certificates: Option<&TlsCertificates>,
-) -> Result<(String, u16), Failure> {
-    let mut query = redis::cmd("SENTINEL");
-    query.arg("get-master-addr-by-name").arg(master);
-    let anonymous = RedisConnectionInfo::default();
-    // A Sentinel has either the password of the servers or none. It refuses a login if it has none.
-    let mut logins = vec![with_credentials(anonymous.clone(), location)];
-    if !location.password.is_empty() {
-        logins.push(anonymous);
-    }
-    let mut last = None;
-    for (host, port) in hosts {
-        for login in &logins {
-            let ask = async {
-                let address = address(host, *port, location.tls);
-                let mut sentinel = connect_server(address, login.clone(), certificates).await?;
-                within(CONNECT_TIMEOUT, query.query_async(&mut sentinel)).await
-            };
-            match ask.await {
-                Ok(Some(address)) => return Ok(address),
-                Ok(None) => {}
-                Err(error) => last = Some(Box::new(error)),
-            }
-        }
-    }
-    Err(Failure::NoMaster { master: master.to_owned(), last })
-}
-
-/// Whether a server says that it is a replica: a Sentinel may not know of a failover yet. Few users may run `ROLE`.
-async fn is_replica(server: &mut MultiplexedConnection) -> bool {
-    let mut query = redis::cmd("INFO");
-    query.arg("replication");
-    let info: Result<String, Failure> = within(CONNECT_TIMEOUT, query.query_async(server)).await;
-    info.is_ok_and(|info| info.lines().any(|line| line == "role:slave"))
-}
-
-fn address(host: &str, port: u16, tls: bool) -> ConnectionAddr {
+pub(crate) fn address(host: &str, port: u16, tls: bool) -> ConnectionAddr {
     let host = host.to_owned();
     if tls {
         ConnectionAddr::TcpTls { host, port, insecure: false, tls_params: None }
@@ -180,10 +134,16 @@ fn address(host: &str, port: u16, tls: bool) -> ConnectionAddr {
     }
 }
 
-fn with_credentials(login: RedisConnectionInfo, location: &Location) -> RedisConnectionInfo {
+/// The credentials and the database.
+pub(crate) fn login(location: &Location) -> RedisConnectionInfo {
+    with_credentials(RedisConnectionInfo::default().set_db(location.database.into()), location)
+}
+
+pub(crate) fn with_credentials(login: RedisConnectionInfo, location: &Location) -> RedisConnectionInfo {
     let Location { user, password, .. } = location;
     let login = if user.is_empty() { login } else { login.set_username(user) };
-    if password.is_empty() { login } else { login.set_password(password) }
+    // Without a password, if only an empty one, the library would not log in, and act as the default user.
+    if location.has_credentials() { login.set_password(password) } else { login }
 }
 
 fn read(certificates: &Certificates) -> Result<TlsCertificates, Failure> {

@@ -7,6 +7,7 @@ use redis::{FromRedisValue, Pipeline};
 use crate::{
     Options,
     connect::{Wire, connect, within},
+    sentinel::Discovery,
 };
 
 /// Number of keys that one command examines.
@@ -25,7 +26,7 @@ impl Foreign {
     ///
     /// It cannot be reached, or it is a cluster, whose keys one connection cannot list.
     pub async fn connect(options: Options) -> Result<Self, String> {
-        let wire = tokio::time::timeout(options.timeout, connect(&options)).await;
+        let wire = tokio::time::timeout(options.timeout, connect(&options, &mut Discovery::default())).await;
         match wire.map_err(|_| "no response".to_owned())?.map_err(|failure| failure.to_string())? {
             Wire::Cluster(_) => Err("expected one server, not a cluster".to_owned()),
             wire @ Wire::Server(_) => Ok(Self { wire, options }),

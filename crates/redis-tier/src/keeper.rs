@@ -20,6 +20,7 @@ use tokio::{
 use crate::{
     Info, Options,
     connect::{Failure, Wire, connect, within},
+    sentinel::Discovery,
 };
 
 /// Longest pause while Redis cannot be reached.
@@ -86,19 +87,23 @@ struct Health {
 /// Keeps a connection for as long as anybody uses it. A connection is good if it can run the commands of `probe`.
 pub(crate) async fn run(
     options: Arc<Options>,
+    mut discovery: Discovery,
     probe: Pipeline,
     state: watch::Sender<State>,
     name: &'static str,
 ) {
     let (mut unreachable, mut unstable) = (UNREACHABLE.build(), UNSTABLE.build());
     loop {
-        let (error, pause) = match Connection::open(&options, &probe).await {
+        let (error, pause) = match Connection::open(&options, &mut discovery, &probe).await {
             Ok((connection, failure)) => {
                 let Info { version, has_vectors, .. } = connection.info();
                 tracing::info!(connection = name, version, vector_sets = has_vectors, "connected to Redis");
                 drop(state.send_replace(Ok(connection.clone())));
                 let since = Instant::now();
-                let error = connection.watch(failure, options.timeout).await;
+                let error = tokio::select! {
+                    error = connection.watch(failure, options.timeout) => error,
+                    () = discovery.master_changed() => "the Sentinels name another master".to_owned(),
+                };
                 if since.elapsed() >= STABLE {
                     (unreachable, unstable) = (UNREACHABLE.build(), UNSTABLE.build());
                 }
@@ -121,8 +126,12 @@ pub(crate) async fn run(
 }
 
 impl Connection {
-    async fn open(options: &Options, probe: &Pipeline) -> Result<(Self, mpsc::Receiver<String>), Failure> {
-        let mut wire = connect(options).await?;
+    async fn open(
+        options: &Options,
+        discovery: &mut Discovery,
+        probe: &Pipeline,
+    ) -> Result<(Self, mpsc::Receiver<String>), Failure> {
+        let mut wire = connect(options, discovery).await?;
         within::<Value>(options.timeout, wire.run(probe)).await?;
         let (failed, failure) = mpsc::channel(1);
         let health = Health {

@@ -11,6 +11,7 @@ mod connect;
 mod foreign;
 mod keeper;
 mod location;
+mod sentinel;
 mod vectors;
 
 use std::{
@@ -132,10 +133,10 @@ impl Redis {
     #[must_use]
     pub fn start(options: Options) -> Self {
         let (timeout, options) = (options.timeout, Arc::new(options));
-        let mut tasks = JoinSet::new();
+        let (mut tasks, discovery) = (JoinSet::new(), sentinel::Discovery::default());
         let mut link = |name, probe| {
             let (state, link) = watch::channel(Err("connecting".to_owned()));
-            tasks.spawn(keeper::run(Arc::clone(&options), probe, state, name));
+            tasks.spawn(keeper::run(Arc::clone(&options), discovery.clone(), probe, state, name));
             Link(link)
         };
         // A response waits for those before it on the same connection, so writes have their own.

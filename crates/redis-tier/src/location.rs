@@ -53,6 +53,10 @@ impl Location {
     pub fn password(&self) -> &str {
         &self.password
     }
+
+    pub(crate) fn has_credentials(&self) -> bool {
+        !self.user.is_empty() || !self.password.is_empty()
+    }
 }
 
 impl FromStr for Location {

@@ -115,6 +115,7 @@ impl Redis {
         commands.cmd("UNLINK").arg(set).ignore();
         add(&mut commands, set, POSITION, vector);
         commands.arg("SETATTR").arg(position.attribute()).ignore();
+        commands.cmd("EXPIRE").arg(set).arg(KEPT_SECONDS).ignore();
         connection.run::<()>(&commands, EXTEND_TIMEOUT).await?;
         Some(position)
     }

@@ -142,6 +142,48 @@ async fn a_replica_that_a_sentinel_takes_for_the_master_is_not_used() {
 }
 
 #[tokio::test]
+async fn a_sentinel_that_is_out_of_date_does_not_hide_the_others() {
+    let master = RedisServer::start(&[]).await.unwrap();
+    // Of a server that does not exist, so that the Sentinels do not learn of each other.
+    let of = format!("127.0.0.1 {}", testkit::free_address().unwrap().port());
+    let replica = RedisServer::start(&["--replicaof", &of]).await.unwrap();
+    let stale = RedisServer::start_sentinel(&replica).await.unwrap();
+    let current = RedisServer::start_sentinel(&master).await.unwrap();
+    let url = format!("redis+sentinel://{},{}/main", stale.address(), current.address());
+    until_stored(&Redis::start(options(&url)), "key").await;
+    drop((stale, current));
+    until_error(&Redis::start(options(&url)), "no Sentinel can be asked").await;
+}
+
+#[tokio::test]
+async fn all_connections_follow_the_one_that_finds_a_new_master() {
+    let (old, new) = (RedisServer::start(&[]).await.unwrap(), RedisServer::start(&[]).await.unwrap());
+    let sentinel = RedisServer::start_sentinel(&old).await.unwrap();
+    let redis = Redis::start(options(&format!("redis+sentinel://{}/main", sentinel.address())));
+    until_stored(&redis, "before").await;
+    sentinel.run(&["SENTINEL", "REMOVE", "main"]).unwrap();
+    sentinel
+        .run(&["SENTINEL", "MONITOR", "main", "127.0.0.1", &new.address().port().to_string(), "1"])
+        .unwrap();
+    let clients = old.run(&["CLIENT", "LIST"]).unwrap();
+    let ours = clients.lines().find(|client| client.contains(" name= ") && !client.contains("cmd=client"));
+    let id = ours.unwrap().split(['=', ' ']).nth(1).unwrap();
+    old.run(&["CLIENT", "KILL", "ID", id]).unwrap();
+    let moved = async || {
+        redis.store("after".into(), vec![1], HOUR);
+        redis.find("after").await.filter(|_| new.run(&["EXISTS", "after"]).unwrap() == "1")
+    };
+    wait_until("reads and writes to use the new master", PATIENCE, moved).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_user_without_a_password_does_not_become_the_default_user() {
+    let server = RedisServer::start(&["--requirepass", "secret"]).await.unwrap();
+    server.run(&["-a", "secret", "ACL", "SETUSER", "cache", "on", "nopass", "~*", "+@all"]).unwrap();
+    until_stored(&Redis::start(options(&format!("redis://cache:@{}", server.address()))), "key").await;
+}
+
+#[tokio::test]
 async fn clusters_are_used_as_a_whole_and_survive_a_server_that_hangs() {
     let servers = RedisServer::start_cluster(3).await.unwrap();
     let hosts: Vec<String> = servers[..2].iter().map(|server| server.address().to_string()).collect();
@@ -196,6 +238,7 @@ async fn vector_sets_are_extended_by_one_node_at_a_time() {
     assert_eq!(redis.nearest("set", &vector(1), 5).await, Some(Nearest::default()));
 
     let begin = redis.begin_vectors("set", &vector(0), 9).await.unwrap();
+    assert!(server.run(&["TTL", "set"]).unwrap().parse::<i64>().unwrap() > 0, "an abandoned set expires");
     let added = [(3, vector(3)), (5, vector(5)), (8, vector(100))];
     let position = redis.extend_vectors("set", &begin, &added, &[]).await.unwrap();
     assert_eq!((position.until, redis.vectors_position("set").await), (8, Some(position.clone())));
