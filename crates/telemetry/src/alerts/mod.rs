@@ -88,7 +88,7 @@ impl Alerts {
     ) {
         let mut tick = tokio::time::interval(options.interval);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let (mut backoff, mut unrecorded) = (Backoff::new(), Unrecorded::default());
+        let (mut backoff, mut unrecorded) = (Backoff::default(), Unrecorded::default());
         let mut heartbeat = options.heartbeat.map(Heartbeat::new);
         loop {
             tokio::select! {
@@ -115,11 +115,9 @@ impl Alerts {
                 };
                 evaluate(&self, &group).await;
                 if let Some(notifier) = &notifier
-                    && backoff.is_over()
                     && notifier.pause_left().is_zero()
                 {
-                    let is_sent = notifier.notify(&self, &group).await;
-                    backoff.record(is_sent);
+                    backoff.attempt(notifier.notify(&self, &group)).await;
                 }
                 if let Some(heartbeat) = &mut heartbeat {
                     heartbeat.send_if_due().await;
@@ -300,26 +298,32 @@ pub(crate) fn collect_metrics(snapshot: &mut Snapshot, alerts: Option<&Alerts>) 
 }
 
 /// Backoff between failed notifications.
+#[derive(Debug)]
 struct Backoff {
     next: Option<Instant>,
     delays: ExponentialBackoff,
 }
 
-impl Backoff {
-    fn new() -> Self {
+impl Default for Backoff {
+    fn default() -> Self {
         Self { next: None, delays: RETRY_DELAYS.build() }
     }
+}
 
-    fn is_over(&self) -> bool {
-        self.next.is_none_or(|next| next <= Instant::now())
-    }
-
-    fn record(&mut self, is_sent: bool) {
-        if is_sent {
-            *self = Self::new();
-            return;
+impl Backoff {
+    /// Runs `send`, unless the delay after a failure still lasts. Returns whether it has succeeded.
+    async fn attempt(&mut self, send: impl Future<Output = bool>) -> bool {
+        if self.next.is_some_and(|next| Instant::now() < next) {
+            return false;
         }
-        self.next = self.delays.next().map(|delay| Instant::now() + delay);
+        if send.await {
+            *self = Self::default();
+            return true;
+        }
+        // Not all nodes at the same time.
+        let delay = self.delays.next().map(|delay| delay.mul_f64(rand::random_range(0.75..1.0)));
+        self.next = delay.map(|delay| Instant::now() + delay);
+        false
     }
 }
 
@@ -437,14 +441,15 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn failed_notifications_back_off_exponentially() {
-        let mut backoff = Backoff::new();
-        assert!(backoff.is_over());
+        let mut backoff = Backoff::default();
         for seconds in [1, 2, 4, 8, 16, 32, 64, 128, 256, 300, 300] {
-            backoff.record(false);
-            assert_eq!(backoff.next, Some(Instant::now() + Duration::from_secs(seconds)));
-            assert!(!backoff.is_over());
+            assert!(!backoff.attempt(async { false }).await);
+            let delay = Duration::from_secs(seconds);
+            tokio::time::advance(delay.mul_f64(0.7)).await;
+            assert!(!backoff.attempt(async { true }).await, "sent within {delay:?}");
+            tokio::time::advance(delay.mul_f64(0.31)).await;
         }
-        backoff.record(true);
-        assert!(backoff.is_over());
+        assert!(backoff.attempt(async { true }).await);
+        assert!(backoff.attempt(async { true }).await);
     }
 }

@@ -29,6 +29,7 @@ pub(super) struct Unrecorded {
     rules: BTreeMap<String, Breach>,
     /// Alerts that were sent and are resolved, until their resolution has been sent as well.
     resolved: BTreeMap<String, AlertRow>,
+    backoff: super::Backoff,
 }
 
 /// A rule whose condition holds.
@@ -59,7 +60,7 @@ impl Unrecorded {
         if is_lasting && !due.is_empty() {
             let names: Vec<&str> = due.keys().map(String::as_str).collect();
             tracing::error!(alerts = ?names, "alerts are firing and cannot be recorded");
-            if send(alerts, notifier, &due).await {
+            if self.backoff.attempt(send(alerts, notifier, &due)).await {
                 for (name, row) in due {
                     alerts
                         .unrecorded
@@ -127,7 +128,7 @@ impl Unrecorded {
     }
 
     async fn send_resolved(&mut self, alerts: &Alerts, notifier: Option<&Notifier>) {
-        if !self.resolved.is_empty() && send(alerts, notifier, &self.resolved).await {
+        if !self.resolved.is_empty() && self.backoff.attempt(send(alerts, notifier, &self.resolved)).await {
             self.resolved.clear();
         }
     }
