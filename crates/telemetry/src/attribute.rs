@@ -12,4 +12,20 @@ pub(crate) enum Value<'a> {
     /// Sent as text.
     Id(&'a dyn fmt::Display),
     Number(i64),
+    Flag(bool),
+    /// A list that has only this text.
+    ListOfOne(&'a str),
+}
+
+#[cfg(test)]
+impl Value<'_> {
+    pub(crate) fn to_json(self) -> serde_json::Value {
+        match self {
+            Self::Text(text) => text.into(),
+            Self::Id(id) => id.to_string().into(),
+            Self::Number(number) => number.into(),
+            Self::Flag(flag) => flag.into(),
+            Self::ListOfOne(text) => vec![text].into(),
+        }
+    }
 }

@@ -54,6 +54,9 @@ fn text(value: Option<Any>) -> String {
     match value {
         Some(Any::StringValue(text)) => text,
         Some(Any::IntValue(number)) => number.to_string(),
+        Some(Any::ArrayValue(list)) => {
+            list.values.into_iter().map(|item| text(item.value)).collect::<Vec<_>>().join(",")
+        }
         other => format!("{other:?}"),
     }
 }
@@ -277,6 +280,8 @@ async fn model_calls_have_their_content_only_if_the_node_and_the_agent_allow_it(
             <[Span; 2]>::try_from(spans).ok()
         });
         let calls = calls.await.unwrap_or_else(|error| panic!("{error}\n{}", node.node.log_tail()));
+        let reasons = calls.each_ref().map(|span| span.attributes["gen_ai.response.finish_reasons"].as_str());
+        assert_eq!(reasons, ["tool_call", "stop"]);
         let [first, second] = calls.map(|span| {
             ["gen_ai.system_instructions", "gen_ai.input.messages", "gen_ai.output.messages"].map(|name| {
                 span.attributes.get(name).map(|json| serde_json::from_str::<Value>(json).unwrap())

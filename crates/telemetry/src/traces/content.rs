@@ -2,6 +2,9 @@
 //!
 //! Everything comes from the event that ends an attempt, because an observer cannot read rows. So a call has only what
 //! was new in it, and the text of a value that is stored in chunks is out of reach.
+//!
+//! The form is that of release 1.41.0 of the conventions: JSON in a string, with a `finish_reason` in each answer.
+//! Later ones want nested values, of which Phoenix shows no message, and Langfuse only the raw OTLP.
 
 use bytes::Bytes;
 use machine::{Call, EventData};
@@ -144,11 +147,8 @@ impl Builder<'_> {
         if call.failure.is_none() && !transcript.reasoning.is_empty() {
             parts.push(Part::Reasoning(self.redactor.redact(&transcript.reasoning)));
         }
-        let finish_reason = match event {
-            _ if call.failure.is_some() => {
-                parts.extend(self.text(unusable));
-                "error"
-            }
+        match event {
+            _ if call.failure.is_some() => parts.extend(self.text(unusable)),
             EventData::ToolsCalled { answer, .. } => {
                 let turn: Turn = self
                     .inline(answer)
@@ -160,18 +160,14 @@ impl Builder<'_> {
                     id: call.id,
                     name: call.tool,
                 }));
-                "tool_call"
             }
             EventData::StepCompleted { output: Some(output), .. } if transcript.answer.is_empty() => {
                 let text = self.inline(output).map(readable).unwrap_or_default();
                 parts.extend(self.text(&text));
-                "stop"
             }
-            _ => {
-                parts.extend(self.text(&transcript.answer).or_else(|| self.text(unusable)));
-                "stop"
-            }
-        };
+            _ => parts.extend(self.text(&transcript.answer).or_else(|| self.text(unusable))),
+        }
+        let finish_reason = gen_ai::finish_reason(call, matches!(event, EventData::ToolsCalled { .. }));
         if parts.is_empty() {
             return None;
         }
@@ -253,8 +249,7 @@ mod tests {
                 assert!(text.len() <= ATTRIBUTE_BYTES_MAX, "{name} has {} bytes", text.len());
                 (name, serde_json::from_str::<Json>(text).unwrap())
             }
-            Value::Number(number) => (name, Json::from(number)),
-            Value::Id(id) => panic!("{name} is the id {id}"),
+            other => (name, other.to_json()),
         });
         parsed.collect()
     }

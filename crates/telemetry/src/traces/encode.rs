@@ -87,6 +87,10 @@ fn attribute(out: &mut Vec<u8>, field: u8, (key, value): Attribute<'_>) {
             // Writing to a vector cannot fail.
             Value::Id(id) => message(out, 1, |out| drop(write!(out, "{id}"))),
             Value::Number(number) => int64::encode(3, &number, out),
+            Value::Flag(flag) => out.extend_from_slice(&[tag(2, WireType::Varint), flag.into()]),
+            Value::ListOfOne(text) => {
+                message(out, 5, |out| message(out, 1, |out| bytes(out, 1, text.as_bytes())));
+            }
         });
     });
 }
@@ -137,7 +141,7 @@ mod tests {
 
     use ids::{Timestamp, TraceContext};
     use opentelemetry::{
-        KeyValue, Value as SdkValue,
+        Array, KeyValue, Value as SdkValue,
         trace::{SpanContext, SpanKind, Status, TraceFlags, TraceState},
     };
     use opentelemetry_proto::{
@@ -153,7 +157,12 @@ mod tests {
     fn any_span() -> impl Strategy<Value = SpanData> {
         // Lengths of one, two and three bytes.
         let text = || prop_oneof![8 => ".{0,80}", 1 => (16_300..16_400usize).prop_map(|len| "x".repeat(len))];
-        let value = prop_oneof![text().prop_map(SdkValue::from), any::<i64>().prop_map(SdkValue::from)];
+        let value = prop_oneof![
+            text().prop_map(SdkValue::from),
+            any::<i64>().prop_map(SdkValue::from),
+            any::<bool>().prop_map(SdkValue::from),
+            text().prop_map(|text| SdkValue::Array(Array::String(vec![text.into()]))),
+        ];
         let attributes = vec((".{0,40}", value).prop_map(|(key, value)| KeyValue::new(key, value)), 0..4);
         let kind = prop::sample::select(vec![SpanKind::Internal, SpanKind::Server, SpanKind::Client]);
         let ids = (any::<u128>(), any::<u64>(), prop_oneof![Just(0), any::<u64>()]);
@@ -190,6 +199,8 @@ mod tests {
         let attributes = data.attributes.iter().enumerate().map(|(number, KeyValue { key, value, .. })| {
             let value = match value {
                 SdkValue::I64(value) => Value::Number(*value),
+                SdkValue::Bool(value) => Value::Flag(*value),
+                SdkValue::Array(Array::String(texts)) => Value::ListOfOne(texts[0].as_str()),
                 SdkValue::String(value) if number % 2 == 0 => Value::Text(value.as_str()),
                 other => Value::Id(other),
             };

@@ -31,11 +31,16 @@ use machine::{Event, EventData, Failure, Node, NodeKind, ObservedSession, Report
 use opentelemetry_proto::tonic::trace::v1::span::SpanKind;
 use parking_lot::{Mutex, RwLock};
 use providers::Redactor;
-use workflow::{Format, Spec, Task};
+use workflow::Spec;
 
 pub use self::options::{ClientFlag, SpanNames, TraceExport, TraceProtocol};
 use self::{content::Content, export::Exporter, queue::Queue, span::Span};
-use crate::{attribute::Value, gen_ai, metrics::Metrics};
+pub use crate::gen_ai::TracedProvider;
+use crate::{
+    attribute::Value,
+    gen_ai::{self, ModelCall, Request},
+    metrics::Metrics,
+};
 
 /// Kinds of spans besides those of steps. Span ids are derived from them.
 const REQUEST: u64 = 1;
@@ -43,8 +48,8 @@ const QUORUM: u64 = 2;
 const CALL: u64 = 3;
 const APPLY: u64 = 4;
 const DISPATCH: u64 = 5;
-/// Maximum number of nodes whose operations are cached.
-const OPERATIONS_MAX: usize = 8_192;
+/// Maximum number of nodes whose requests are cached.
+const REQUESTS_MAX: usize = 8_192;
 /// How long a node that stops waits for the export of its last spans.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -58,7 +63,8 @@ pub struct Traces {
     /// Removes secrets from the content of model calls; `None` if that is not exported.
     content: Option<Redactor>,
     /// What the nodes of recent workflows ask of models, by definition and node.
-    operations: Mutex<HashMap<(Digest, u16), &'static str>>,
+    requests: Mutex<HashMap<(Digest, u16), Request>>,
+    providers: BTreeMap<String, TracedProvider>,
     started: OnceLock<Started>,
 }
 
@@ -112,9 +118,16 @@ impl Traces {
             sampled_below,
             client_flag: config.client_flag,
             content: config.content.then(|| redactor.clone()),
-            operations: Mutex::default(),
+            requests: Mutex::default(),
+            providers: BTreeMap::new(),
             started: OnceLock::new(),
         })
+    }
+
+    /// Lets the spans of model calls describe the configured providers, which are given by name.
+    #[must_use]
+    pub fn with_providers(self, providers: BTreeMap<String, TracedProvider>) -> Self {
+        Self { providers, ..self }
     }
 
     /// Starts exporting what this node applies as a leader.
@@ -256,6 +269,16 @@ impl Traces {
         };
         let workflow = &session.row.workflow;
         let [operation, workflow_name] = gen_ai::session_attributes(workflow);
+        let of_failure = [
+            ("orchestra.session", Value::Id(&session.session)),
+            ("orchestra.workflow", Value::Text(workflow)),
+            ("orchestra.tenant", Value::Text(&session.row.tenant)),
+            ("orchestra.outcome", Value::Text(event.data.kind())),
+            operation,
+            workflow_name,
+            gen_ai::error_type(failed.unwrap_or_default()),
+        ];
+        let [of_success @ .., _error] = &of_failure;
         self.queue.push(&Span {
             name: &[gen_ai::INVOKE_WORKFLOW, " ", workflow],
             kind: SpanKind::Internal,
@@ -263,14 +286,7 @@ impl Traces {
             parent: given.map_or(0, |given| given.span),
             from: session.row.created_at,
             to: event.at,
-            attributes: &[
-                ("orchestra.session", Value::Id(&session.session)),
-                ("orchestra.workflow", Value::Text(workflow)),
-                ("orchestra.tenant", Value::Text(&session.row.tenant)),
-                ("orchestra.outcome", Value::Text(event.data.kind())),
-                operation,
-                workflow_name,
-            ],
+            attributes: if failed.is_some() { &of_failure } else { of_success },
             failed,
         });
     }
@@ -305,9 +321,8 @@ impl Traces {
             ..Span::within(parent, context, &name, (from, event.at))
         });
         if let Some(report) = report.filter(|report| !report.calls.is_empty()) {
-            let operation = self.operation((session.definition.hash, step.node), node);
-            let content = self.content.as_ref().and_then(|redactor| Content::of(&event.data, redactor));
-            self.calls(context, from, report, (operation, node.role.as_deref()), content.as_ref());
+            let request = self.request((session.definition.hash, step.node), node);
+            self.calls(context, (from, &event.data), report, (request, node.role.as_deref()));
         }
     }
 
@@ -315,20 +330,23 @@ impl Traces {
     fn calls(
         &self,
         step: TraceContext,
-        mut from: Timestamp,
+        (mut from, event): (Timestamp, &EventData),
         report: &Report,
-        (operation, role): (&'static str, Option<&str>),
-        content: Option<&Content>,
+        (request, role): (Request, Option<&str>),
     ) {
+        let content = self.content.as_ref().and_then(|redactor| Content::of(event, redactor));
         let last = report.calls.iter().rposition(content::has_request);
         for (number, call) in report.calls.iter().enumerate() {
             let to = from.plus_millis(call.latency_ms);
-            let mut attributes = gen_ai::call_attributes(operation, call, report, role);
-            if let Some(content) = content.filter(|_| content::has_request(call)) {
+            let provider = self.providers.get(&call.provider);
+            let calls_tools = last == Some(number) && matches!(event, EventData::ToolsCalled { .. });
+            let described = ModelCall { call, report, request, role, provider, calls_tools };
+            let mut attributes = described.attributes();
+            if let Some(content) = content.as_ref().filter(|_| content::has_request(call)) {
                 attributes.extend(content.attributes(last == Some(number)));
             }
             self.queue.push(&Span {
-                name: &[operation, " ", &call.model],
+                name: &[described.operation(), " ", &call.model],
                 kind: SpanKind::Client,
                 context: step.child(CALL, &[number as u64]),
                 parent: step.span,
@@ -341,18 +359,14 @@ impl Traces {
         }
     }
 
-    /// The name of what a node asks of models.
-    fn operation(&self, key: (Digest, u16), node: &Node) -> &'static str {
-        let mut operations = self.operations.lock();
-        if operations.len() >= OPERATIONS_MAX {
-            operations.clear();
+    /// What a node asks of models.
+    fn request(&self, key: (Digest, u16), node: &Node) -> Request {
+        let mut requests = self.requests.lock();
+        if requests.len() >= REQUESTS_MAX {
+            requests.clear();
         }
-        let parse = || match Spec::parse(&node.spec).map(|spec| spec.task) {
-            Ok(Task::Memory(_)) => gen_ai::EMBEDDINGS,
-            Ok(Task::Agent(agent)) if matches!(agent.output, Format::Vectors) => gen_ai::EMBEDDINGS,
-            _ => gen_ai::CHAT,
-        };
-        operations.entry(key).or_insert_with(parse)
+        let parse = || Spec::parse(&node.spec).map_or(Request::Reported, |spec| Request::of(&spec.task));
+        *requests.entry(key).or_insert_with(parse)
     }
 }
 

@@ -2,10 +2,14 @@
 //!
 //! The conventions have a repository of their own
 //! (<https://github.com/open-telemetry/semantic-conventions-genai>). Spans have the names of its release 0.1.0.
-//! Metrics keep the names from before that, which users' rules select. The conventions are not stable, so no other
-//! file contains their names.
+//! They are not stable, so only this module and `traces::content` contain their names.
+//!
+//! Metrics have the names and buckets of the release before it, 1.41.0 of the general conventions, because users' rules
+//! select them. For the same reason, their provider is the configured name and not the well-known one.
 
-use machine::{Call, Report};
+mod call;
+mod provider;
+
 use prometheus_client::{
     encoding::EncodeLabelSet,
     metrics::{counter::Counter, family::Family, histogram::Histogram},
@@ -14,12 +18,12 @@ use prometheus_client::{
 use providers::{FinishedCall, FinishedEmbedding, Link};
 use sla::metrics::Registry;
 
+pub(crate) use self::call::{ModelCall, Request, finish_reason};
+pub use self::provider::TracedProvider;
 use crate::attribute::{Attribute, Value};
 
-/// Operation name of a model call. Followed by the model's name, it forms the span name.
-pub(crate) const CHAT: &str = "chat";
-/// Operation name of a call that turns texts into vectors.
-pub(crate) const EMBEDDINGS: &str = "embeddings";
+/// Operation name of a model call.
+const CHAT: &str = "chat";
 /// Operation name of a session. Followed by the workflow's name, it forms the span name.
 pub(crate) const INVOKE_WORKFLOW: &str = "invoke_workflow";
 /// Attributes with the content of a model call, each as JSON.
@@ -32,38 +36,9 @@ pub(crate) fn session_attributes(workflow: &str) -> [Attribute<'_>; 2] {
     [("gen_ai.operation.name", Value::Text(INVOKE_WORKFLOW)), ("gen_ai.agent.name", Value::Text(workflow))]
 }
 
-/// Attributes of a model call's span.
-pub(crate) fn call_attributes<'a>(
-    operation: &'static str,
-    call: &'a Call,
-    report: &Report,
-    role: Option<&'a str>,
-) -> Vec<Attribute<'a>> {
-    let mut attributes = vec![
-        ("gen_ai.operation.name", Value::Text(operation)),
-        ("gen_ai.provider.name", Value::Text(&call.provider)),
-        ("gen_ai.request.model", Value::Text(&call.model)),
-    ];
-    attributes.extend(role.map(|role| ("gen_ai.agent.name", Value::Text(role))));
-    attributes.extend(call.failure.as_ref().map(|failure| ("error.type", Value::Text(&failure.code))));
-    // Without charges, usage is known only for all calls together, and reported with the one that succeeded.
-    let has_total = call.failure.is_none() && report.calls.iter().all(|call| call.charge.is_none());
-    let charged = call.charge.map(|charge| (charge.usage, charge.token_details));
-    let Some((usage, details)) =
-        charged.or_else(|| has_total.then_some((report.usage, report.token_details)))
-    else {
-        return attributes;
-    };
-    let usage = [
-        ("gen_ai.usage.input_tokens", usage.tokens_in),
-        ("gen_ai.usage.output_tokens", usage.tokens_out),
-        ("gen_ai.usage.cache_read.input_tokens", details.cached),
-        ("gen_ai.usage.cache_write.input_tokens", details.cache_written),
-        ("gen_ai.usage.reasoning.output_tokens", details.reasoning),
-        ("orchestra.cost_microusd", usage.cost_microusd),
-    ];
-    attributes.extend(usage.map(|(name, count)| (name, Value::Number(count.try_into().unwrap_or(i64::MAX)))));
-    attributes
+/// The attribute of a span whose operation has failed with this code.
+pub(crate) fn error_type(code: &str) -> Attribute<'_> {
+    ("error.type", Value::Text(code))
 }
 
 /// Attributes of a call as Prometheus labels.
@@ -209,8 +184,5 @@ mod tests {
             session_attributes("w").map(|(name, _)| name),
             ["gen_ai.operation.name", "gen_ai.agent.name"]
         );
-        let (call, report) = (Call::default(), Report::default());
-        let attributes = call_attributes(CHAT, &call, &report, None);
-        assert!(attributes.iter().any(|(name, _)| *name == "gen_ai.usage.cache_write.input_tokens"));
     }
 }
