@@ -2,6 +2,7 @@
 //
 // Fails on: anything too wide at 390 or 1280 pixels, a violation of axe-core in light or dark mode, an error in the
 // console, a request to any other host, or missing content. SCREENSHOTS names a directory for a picture of every page.
+// ONLY is a part of the names of the checks to run.
 
 import assert from 'node:assert/strict';
 import { mkdir, mkdtemp, rm, writeFile } from 'node:fs/promises';
@@ -14,7 +15,7 @@ import { checkFailures } from './failures.js';
 import { checkFigures } from './figures.js';
 import { checkHandlers } from './handlers.js';
 import { openShop, TOKEN, trade } from './shop.js';
-import { chrome, flaws, link, section, TIMEOUT_MS, until } from './tools.js';
+import { chrome, inspect, isLoaded, link, newPage, section, until, visit } from './tools.js';
 import { operate, walk } from './walk.js';
 
 const FIRST_LOAD_BYTES_MAX = 300 << 10;
@@ -22,7 +23,7 @@ const LARGE = `
 name: large
 steps: [{id: all, map: {items: input, parallel: 100, steps: [{id: copy, value: item}]}}]
 `;
-const { SCREENSHOTS: pictures } = process.env;
+const { SCREENSHOTS: pictures, ONLY: only = '' } = process.env;
 
 const pagesOf = (ids) => ({
   overview: '/',
@@ -61,39 +62,17 @@ const directory = await mkdtemp(join(tmpdir(), 'orchestra-ui-'));
 const [running, problems] = [[], []];
 const browser = await chrome();
 
-const isLoaded = () => document.querySelector('h1') && !document.querySelector('.loading, .chart:empty');
-
 async function open({ base, call }, width, colorScheme = 'light', timezoneId = undefined) {
-  const page = await browser.newPage({ viewport: { width, height: 800 }, colorScheme, timezoneId });
-  page.setDefaultTimeout(TIMEOUT_MS);
+  const page = await newPage(browser, base, problems, { token: TOKEN, width, colorScheme, timezoneId });
   // The history of the pictures has put the node's clock ahead.
   if (pictures) await page.clock.setSystemTime((await call('GET', '/v1/sla')).at);
-  await page.addInitScript((token) => sessionStorage.setItem('orchestra-token', token), TOKEN);
   page.on('console', (message) => message.type() === 'error' && problems.push(`console: ${message.text()}`));
-  page.on('pageerror', (error) => problems.push(`page: ${error.message}`));
-  page.on('request', (request) => {
-    const url = request.url().replace(/^blob:/, '');
-    if (!url.startsWith(base) && !url.startsWith('data:')) problems.push(`a request to ${url}`);
-  });
   await page.goto(base);
   await page.waitForFunction(isLoaded);
   return page;
 }
 
-// Returns when the page has loaded all that it shows.
-async function visit(page, path) {
-  await page.evaluate(async (hash) => {
-    location.hash = hash;
-    await new Promise((resolve) => requestAnimationFrame(() => setTimeout(resolve)));
-  }, path);
-  await page.waitForFunction(isLoaded);
-}
-
-async function sound(page, name) {
-  const { width } = page.viewportSize();
-  if (pictures) await page.screenshot({ path: join(pictures, `${name}-${width}.png`), fullPage: true });
-  for (const flaw of await flaws(page)) problems.push(`${name} at ${width} pixels: ${flaw}`);
-}
+const sound = async (page, name) => problems.push(...(await inspect(page, name)));
 
 // Waits for the error that the browser logs for a refused request, which then is no problem.
 async function refused(status) {
@@ -134,6 +113,40 @@ async function checkLargeSession(page, { call }) {
   assert.ok((await page.locator('*').count()) < 1000, 'only the rows in view are drawn');
 }
 
+async function checkPages(shop) {
+  const { ids, call } = shop;
+  for (const width of [1280, 390]) {
+    const page = await shop.open(width);
+    await checkFirstLoad(page);
+    ids.walked = await walk(page, shop);
+    await until('the retry to fail', async () => (await call('GET', `/v1/sessions/${ids.failed}`)).error);
+    for (const [name, path] of Object.entries(pagesOf(ids))) {
+      await visit(page, path);
+      for (const text of await page.getByRole('alert').allTextContents()) problems.push(`${name}: ${text}`);
+      await sound(page, name);
+    }
+    await page.close();
+  }
+}
+
+async function checkOperation(shop) {
+  const page = await shop.open(1280);
+  await operate(page, shop);
+  await checkLargeSession(page, shop);
+  await page.close();
+}
+
+const CHECKS = [
+  checkPages,
+  checkOperation,
+  checkFigures,
+  checkAgents,
+  checkHandlers,
+  checkEdits,
+  checkFailures,
+  checkApprovals,
+];
+
 try {
   const node = await openShop(directory, running);
   const ids = await trade(node, pictures ? 55 : 1);
@@ -142,28 +155,7 @@ try {
     await mkdir(pictures, { recursive: true });
     await writeFile(join(pictures, 'release'), `${(await node.call('GET', '/v1/cluster')).version}\n`);
   }
-  for (const width of [1280, 390]) {
-    const page = await shop.open(width);
-    await checkFirstLoad(page);
-    ids.walked = await walk(page, shop);
-    await until('the retry to fail', async () => (await node.call('GET', `/v1/sessions/${ids.failed}`)).error);
-    for (const [name, path] of Object.entries(pagesOf(ids))) {
-      await visit(page, path);
-      for (const text of await page.getByRole('alert').allTextContents()) problems.push(`${name}: ${text}`);
-      await sound(page, name);
-    }
-    await page.close();
-  }
-  const page = await shop.open(1280);
-  await operate(page, shop);
-  await checkLargeSession(page, shop);
-  await page.close();
-  await checkFigures(shop);
-  await checkAgents(shop);
-  await checkHandlers(shop);
-  await checkEdits(shop);
-  await checkFailures(shop);
-  await checkApprovals(shop);
+  for (const check of CHECKS.filter(({ name }) => name.includes(only))) await check(shop);
   assert.deepEqual(problems, []);
   console.log('dashboard: all pages and actions work, at 390 and 1280 pixels, in light and dark mode');
 } catch (error) {

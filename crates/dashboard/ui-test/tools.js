@@ -5,7 +5,7 @@ import { spawn } from 'node:child_process';
 import { readFile, writeFile } from 'node:fs/promises';
 import { createRequire } from 'node:module';
 import { createServer } from 'node:net';
-import { join } from 'node:path';
+import { basename, join } from 'node:path';
 import { chromium } from 'playwright-core';
 
 export const TIMEOUT_MS = 30_000;
@@ -40,6 +40,7 @@ export function launch(program, args, options = {}) {
   return {
     lastLines: () => log.split('\n').slice(-20).join('\n'),
     says: (text) => log.includes(text),
+    signal: (name) => child.kill(name),
     kill: async () => {
       child.kill('SIGKILL');
       await ended;
@@ -85,6 +86,47 @@ export function chrome() {
   return chromium.launch({ executablePath: process.env.CHROMIUM ?? '/usr/bin/chromium', args: ['--no-sandbox'] });
 }
 
+export const isLoaded = () => document.querySelector('h1') && !document.querySelector('.loading, .chart:empty');
+
+// A page that adds to `problems` what it throws, and its requests to others than `base`. BUNDLE names a directory that
+// `ui/build.js` has written, which then is served in the place of the program's own.
+export async function newPage(browser, base, problems, { token, width = 1280, ...options } = {}) {
+  const page = await browser.newPage({ viewport: { width, height: 800 }, ...options });
+  page.setDefaultTimeout(TIMEOUT_MS);
+  await serveBundle(page);
+  if (token) await page.addInitScript((given) => sessionStorage.setItem('orchestra-token', given), token);
+  page.on('pageerror', (error) => problems.push(`page: ${error.message}`));
+  page.on('request', (request) => {
+    const url = request.url().replace(/^blob:/, '');
+    if (!url.startsWith(base) && !url.startsWith('data:')) problems.push(`a request to ${url}`);
+  });
+  return page;
+}
+
+export async function serveBundle(page) {
+  const { BUNDLE: bundle } = process.env;
+  const fileOf = (route) => join(bundle, basename(route.request().url()));
+  if (bundle) await page.route(/\/ui\/(?!settings)\w+\.(js|css)$/, (route) => route.fulfill({ path: fileOf(route) }));
+}
+
+// Returns when the page has loaded all that it shows.
+export async function visit(page, path) {
+  await page.evaluate(async (hash) => {
+    location.hash = hash;
+    await new Promise((resolve) => requestAnimationFrame(() => setTimeout(resolve)));
+  }, path);
+  await page.waitForFunction(isLoaded);
+}
+
+// The flaws of a page. SCREENSHOTS names a directory for a picture of it.
+export async function inspect(page, name) {
+  const { width } = page.viewportSize();
+  const { SCREENSHOTS: pictures } = process.env;
+  if (pictures) await page.screenshot({ path: join(pictures, `${name}-${width}.png`), fullPage: true });
+  return (await flaws(page)).map((flaw) => `${name} at ${width} pixels: ${flaw}`);
+}
+
+export const outcomes = (page) => page.getByRole('status', { name: 'Outcomes' });
 export const section = (place, name) => place.getByRole('region', { name, exact: true });
 export const button = (place, name) => place.getByRole('button', { name, exact: true });
 export const link = (place, name) => place.getByRole('link', { name, exact: true });

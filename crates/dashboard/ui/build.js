@@ -1,7 +1,8 @@
 // Writes dist/, which is committed so that the program builds without Node.js, and the types of the API.
 // With `--check`, it fails instead if dist/ is not what the source gives.
+// BUNDLE names another directory than dist/, for tests that serve it in the place of the program's.
 
-import { readdir, readFile, rm, writeFile } from 'node:fs/promises';
+import { mkdir, readdir, readFile, rm, writeFile } from 'node:fs/promises';
 import { basename } from 'node:path';
 import { build } from 'esbuild';
 import { compile } from 'json-schema-to-typescript';
@@ -10,7 +11,7 @@ import { compile } from 'json-schema-to-typescript';
 const LIBRARIES = {
   'preact.js': {
     packages: ['preact', 'preact/hooks', 'preact/jsx-runtime'],
-    contents: `export { Fragment, render } from 'preact'; export * from 'preact/hooks';
+    contents: `export { createContext, Fragment, render } from 'preact'; export * from 'preact/hooks';
       export { jsx, jsxs } from 'preact/jsx-runtime';`,
   },
   'uplot.js': { packages: ['uplot'], contents: `export { default } from 'uplot';` },
@@ -18,8 +19,10 @@ const LIBRARIES = {
   'diff.js': { packages: ['diff'], contents: `export { diffLines } from 'diff';` },
 };
 // Small libraries that every page needs are part of app.js, which saves a request.
-const INLINED = ['eventsource-parser/stream'];
+const INLINED = ['eventsource-parser/stream', '@tanstack/preact-query', '@tanstack/query-core'];
 const OPTIONS = { bundle: true, minify: true, format: 'esm', target: 'es2023', legalComments: 'none', write: false };
+
+const { BUNDLE: directory = 'dist' } = process.env;
 
 const readJson = async (path) => JSON.parse(await readFile(path, 'utf8'));
 
@@ -70,8 +73,9 @@ async function writeTypes() {
 
 await writeTypes();
 const files = await bundle();
-for (const name of new Set([...files.keys(), ...(await readdir('dist'))])) {
-  const path = `dist/${name}`;
+await mkdir(directory, { recursive: true });
+for (const name of new Set([...files.keys(), ...(await readdir(directory))])) {
+  const path = `${directory}/${name}`;
   if (files.get(name) === (await readFile(path, 'utf8').catch(() => null))) continue;
   if (process.argv.includes('--check')) {
     console.error(`crates/dashboard/ui/${path} is out of date: run \`make generate\``);

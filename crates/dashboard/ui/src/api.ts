@@ -17,6 +17,11 @@ export class ApiError extends Error {
   }
 }
 
+// A request has got no answer.
+export class Unreachable extends Error {}
+
+// How long a change may take until its outcome counts as unknown.
+const SEND_TIMEOUT_MS = 120_000;
 // How long a page waits for the region of its router. The router itself would wait for a takeover.
 const LOCAL_TIMEOUT_MS = 2000;
 const TOKEN = 'orchestra-token';
@@ -28,6 +33,9 @@ let caller: CallerStatus | null = null;
 
 export const hasStatus = (error: unknown, status: number): boolean =>
   error instanceof ApiError && error.status === status;
+// Whether the node has said no, so that nothing was done, and the same request would be refused again.
+export const isRefusal = (error: unknown): boolean =>
+  error instanceof ApiError && error.status < 500 && error.status !== 429;
 export const hasToken = (): boolean => token !== '';
 export const pause = (milliseconds: number): Promise<void> =>
   new Promise((resolve) => setTimeout(resolve, milliseconds));
@@ -59,7 +67,9 @@ export function withQuery(base: string, parameters: Parameters): string {
 async function request(url: string, init: RequestInit = {}): Promise<Response> {
   const headers = { ...init.headers, ...(token && { authorization: `Bearer ${token}` }) };
   // The path is made relative, because a proxy may serve the page below a prefix.
-  const response = await fetch(url.replace(/^\//, ''), { ...init, headers });
+  const response = await fetch(url.replace(/^\//, ''), { ...init, headers }).catch((error) => {
+    throw error.name === 'AbortError' ? error : new Unreachable('the node does not answer');
+  });
   throughRouter ||= response.headers.has('orchestra-nearest');
   if (response.ok) return response;
   const problem = await response.json().catch(() => ({}));
@@ -123,9 +133,27 @@ export async function getLocal<T>(url: string, signal: AbortSignal, region?: str
   }
 }
 
-export async function send<T>(method: 'POST' | 'PUT' | 'DELETE', url: string, body?: unknown): Promise<T> {
-  const content = body === undefined ? {} : { headers: { 'content-type': 'application/json' }, body: stringify(body) };
-  return parse(await (await request(url, { method, ...content })).text()) as T;
+// The idempotency keys of requests whose outcome is unknown. The same request gets the same key again, so that it takes
+// effect once. On another page, it is a new request.
+const unanswered = new Map<string, string>();
+addEventListener('hashchange', () => unanswered.clear());
+
+export async function send<T>(method: 'POST' | 'PUT' | 'DELETE', url: string, value?: unknown): Promise<T> {
+  const body = value === undefined ? undefined : stringify(value);
+  const identity = `${method} ${url} ${body}`;
+  const key = unanswered.get(identity) ?? `dashboard-${crypto.getRandomValues(new Uint32Array(4)).join('-')}`;
+  unanswered.set(identity, key);
+  const headers = { 'idempotency-key': key, ...(body && { 'content-type': 'application/json' }) };
+  try {
+    const response = await request(url, { method, headers, body, signal: AbortSignal.timeout(SEND_TIMEOUT_MS) });
+    const answer = parse(await response.text()) as T;
+    unanswered.delete(identity);
+    return answer;
+  } catch (error) {
+    if (isRefusal(error)) unanswered.delete(identity);
+    if (error instanceof ApiError) throw error;
+    throw new Unreachable('No answer has come, so this may or may not have been done.');
+  }
 }
 
 export const post = <T>(url: string, body?: unknown): Promise<T> => send<T>('POST', url, body);

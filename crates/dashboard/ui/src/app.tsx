@@ -1,10 +1,12 @@
 // The frame of every page, and which address shows what.
 
+import { QueryClientProvider } from '@tanstack/preact-query';
 import { type JSX, render } from 'preact';
 import { useEffect, useErrorBoundary, useState } from 'preact/hooks';
 import { hasToken, identify, may, whoAmI } from './api';
+import { Overlays } from './components/actions';
 import { type Children, Empty, Head, Notice } from './components/layout';
-import { listen } from './load';
+import { client, listen } from './load';
 import { currentPlace, link, type PageProps, type Place } from './location';
 import { Audit } from './pages/audit';
 import { Cluster } from './pages/cluster';
@@ -178,7 +180,7 @@ function App({ failure }: { failure?: Error }): JSX.Element {
     document.title = `${section?.title ?? 'No such page'} · Orchestra`;
   }, [section]);
   return (
-    <>
+    <QueryClientProvider client={client}>
       <header class={isMenuOpen ? 'open' : undefined}>
         <button type="button" class="skip" onClick={focusContent}>
           Skip to content
@@ -207,7 +209,8 @@ function App({ failure }: { failure?: Error }): JSX.Element {
           </Guarded>
         )}
       </main>
-    </>
+      {access === 'granted' && <Overlays />}
+    </QueryClientProvider>
   );
 }
 

@@ -1,29 +1,91 @@
-// Loading and refreshing. What is shown is read again when the node reports a change, and every few seconds anyway.
+// Loading and refreshing, on TanStack Query. What is shown is read again when the node reports a change, after every
+// action, and every few seconds anyway.
 
-import { useEffect, useRef, useState } from 'preact/hooks';
-import { may, messages, pause } from './api';
+import { QueryClient, type QueryFilters, type QueryKey, useQuery } from '@tanstack/preact-query';
+import { isRefusal, may, messages, pause } from './api';
 
 const REFRESH_MS = 5000;
-// Minimum time between two refreshes that the user has not caused.
+// Minimum time between two refreshes for changes that the node reports.
 const REFRESH_MIN_MS = 1500;
+// A node that hangs gives no error, so a result also counts as stale when the next one is this late.
+const OVERDUE_MS = 10_000;
 
-export type Loaded<T> = { data?: T; error?: Error };
-export type Action = { run: (work: () => Promise<unknown>) => Promise<void>; isBusy: boolean; error: string };
+export type Loaded<T> = {
+  data?: T;
+  // That of the last attempt. `data` is then from an earlier one.
+  error?: Error;
+  // When `data` was read.
+  readAt?: number;
+  // Whether `data` may no longer be true.
+  isStale?: boolean;
+};
 
-const changes = new EventTarget();
+type Options = {
+  // Reads at this interval, whatever the node reports.
+  everyMs?: number;
+  // For what never changes, or costs money to read.
+  once?: boolean;
+};
 
-// Reads again at once all that is shown.
-export function refresh(): void {
-  changes.dispatchEvent(new Event('refresh'));
+export const client = new QueryClient({
+  defaultOptions: {
+    // The browser's idea of being offline says nothing about a node on the same machine.
+    mutations: { networkMode: 'always', gcTime: 0 },
+    // Nothing is kept for a page that was left: on return it would show an old state as the present one.
+    queries: {
+      networkMode: 'always',
+      gcTime: 0,
+      retry: false,
+      structuralSharing: false,
+      refetchOnWindowFocus: 'always',
+    },
+  },
+});
+
+// The result of `load`. `key` names all that it depends on, and components with the same key share one request.
+export function useLoad<T>(
+  key: QueryKey,
+  load: (signal: AbortSignal) => Promise<T>,
+  { everyMs, once = false }: Options = {},
+): Loaded<T> {
+  const interval = everyMs ?? REFRESH_MS;
+  const { data, error, dataUpdatedAt, isStale } = useQuery({
+    queryKey: key,
+    queryFn: ({ signal }) => load(signal),
+    staleTime: once ? 'static' : interval + OVERDUE_MS,
+    refetchInterval: ({ state }) => (!once || (state.error && !isRefusal(state.error)) ? interval : false),
+    meta: { isTimed: everyMs !== undefined },
+  });
+  if (data === undefined) return { error: error ?? undefined };
+  return { data, error: error ?? undefined, readAt: dataUpdatedAt, isStale: isStale || error !== null };
 }
 
-document.addEventListener('visibilitychange', refresh);
+// Reads again all that is shown. A read that is under way may have missed the change, so another follows it.
+export function refresh(): void {
+  if (document.hidden) return;
+  for (const { queryKey, state } of client.getQueryCache().findAll({ type: 'active' })) {
+    const read = () => refetch({ queryKey, exact: true });
+    read().then(state.fetchStatus === 'fetching' ? read : undefined);
+  }
+}
 
-// Follows the changes of the node until `signal` aborts. While that stream is broken, only the timer refreshes.
+// Reads never overlap, and a slow one is not given up for the next.
+const refetch = (filters: QueryFilters) =>
+  client.refetchQueries({ ...filters, type: 'active' }, { cancelRefetch: false });
+
+// Follows the changes of the node until `signal` aborts. While that stream is broken, only the timers refresh.
 export async function listen(signal: AbortSignal): Promise<void> {
+  let [isDue, earliest] = [false, 0];
+  const changed = async () => {
+    if (isDue) return;
+    isDue = true;
+    await pause(earliest - performance.now());
+    [isDue, earliest] = [false, performance.now() + REFRESH_MIN_MS];
+    refetch({ predicate: ({ meta }) => !meta?.isTimed });
+  };
   while (!signal.aborted && may('cluster.read')) {
     await whileVisible(signal, async (visible) => {
-      for await (const _ of messages('/v1/changes', visible)) changes.dispatchEvent(new Event('change'));
+      for await (const _ of messages('/v1/changes', visible)) changed();
     }).catch(() => {});
     await pause(REFRESH_MS);
   }
@@ -35,66 +97,4 @@ export async function whileVisible(signal: AbortSignal, follow: (signal: AbortSi
   const visible = new AbortController();
   document.addEventListener('visibilitychange', () => visible.abort(), { signal: visible.signal });
   await follow(AbortSignal.any([signal, visible.signal])).finally(() => visible.abort());
-}
-
-// Calls `read` now, and then whenever its result may be out of date. Calls never overlap.
-export async function keepReading(signal: AbortSignal, read: () => Promise<void>, everyMs?: number): Promise<void> {
-  for (let isFirst = true; !signal.aborted; isFirst = false) {
-    const round = new AbortController();
-    const next = (type: string) =>
-      new Promise((resolve) => changes.addEventListener(type, resolve, { signal: round.signal }));
-    const [asked, change] = [next('refresh'), next('change')];
-    if (isFirst || !document.hidden) await read();
-    const due = everyMs ? pause(everyMs) : Promise.race([pause(REFRESH_MS), pause(REFRESH_MIN_MS).then(() => change)]);
-    await Promise.race([asked, due]);
-    round.abort();
-  }
-}
-
-// The result of `load` for this `key`. After a failure, the last result stays beside the error.
-export function useLoad<T>(
-  key: string,
-  load: (signal: AbortSignal) => Promise<T>,
-  { everyMs, once = false }: { everyMs?: number; once?: boolean } = {},
-): Loaded<T> {
-  const [state, setState] = useState<Loaded<T> & { key?: string }>({});
-  const latest = useRef(load);
-  latest.current = load;
-  useEffect(() => {
-    const shown = new AbortController();
-    const { signal } = shown;
-    const read = async () => {
-      try {
-        const data = await latest.current(signal);
-        if (!signal.aborted) setState({ key, data });
-      } catch (error) {
-        if (!signal.aborted) setState((last) => ({ ...(last.key === key && last), key, error: error as Error }));
-      }
-    };
-    if (once) read();
-    else keepReading(signal, read, everyMs);
-    return () => shown.abort();
-  }, [key, everyMs, once]);
-  return state.key === key ? state : {};
-}
-
-// Runs what a user has asked for, one request at a time, and then refreshes the page.
-export function useAction(): Action {
-  const [state, setState] = useState({ isBusy: false, error: '' });
-  const isRunning = useRef(false);
-  const run = async (work: () => Promise<unknown>) => {
-    if (isRunning.current) return;
-    isRunning.current = true;
-    setState({ isBusy: true, error: '' });
-    let error = '';
-    try {
-      await work();
-    } catch (thrown) {
-      error = (thrown as Error).message;
-    }
-    isRunning.current = false;
-    setState({ isBusy: false, error });
-    refresh();
-  };
-  return { run, ...state };
 }

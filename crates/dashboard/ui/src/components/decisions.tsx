@@ -3,12 +3,13 @@
 
 import type { ComponentChildren, JSX } from 'preact';
 import { useCallback, useEffect, useRef, useState } from 'preact/hooks';
+import { useAction } from '../action';
 import { ApiError, may, path, post } from '../api';
 import type * as Api from '../api.generated';
 import { count, ms, plural, usd, words } from '../format';
 import { stringify } from '../json';
-import { useAction } from '../load';
-import { type Entries, Field, Form, parseField } from './forms';
+import { Form } from './actions';
+import { type Entries, Field, parseField } from './forms';
 import { type Children, Notice, State, Time } from './layout';
 import { Exact, Json, Large, Prose } from './values';
 

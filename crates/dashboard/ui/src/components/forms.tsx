@@ -1,11 +1,10 @@
-// Fields, forms and dialogs. Fields keep their own state, so a refresh never disturbs what a user is typing.
+// Fields. They keep their own state, so a refresh never disturbs what a user is typing.
 
-import type { ComponentChildren, JSX } from 'preact';
-import { useEffect, useId, useLayoutEffect, useRef, useState } from 'preact/hooks';
+import type { JSX } from 'preact';
+import { useId, useState } from 'preact/hooks';
 import { parse } from '../json';
-import { useAction } from '../load';
 import { changed, go } from '../location';
-import { type Children, Notice } from './layout';
+import type { Children } from './layout';
 
 export type Entries = Record<string, string>;
 
@@ -78,53 +77,11 @@ export function parseField(label: string, text = ''): unknown {
   }
 }
 
-const readForm = (form: HTMLFormElement) => Object.fromEntries(new FormData(form)) as Entries;
+export const readForm = (form: HTMLFormElement): Entries => Object.fromEntries(new FormData(form)) as Entries;
 
-function entriesOf(event: SubmitEvent): Entries {
+export function entriesOf(event: SubmitEvent): Entries {
   event.preventDefault();
   return readForm(event.currentTarget as HTMLFormElement);
-}
-
-type FormProps = Children & {
-  submit: string;
-  // `edited` has only the entries that differ from those with which the form was opened.
-  onSubmit: (entries: Entries, edited: Entries) => Promise<unknown>;
-  onCancel?: () => void;
-  danger?: boolean;
-  // Further buttons.
-  beside?: ComponentChildren;
-};
-
-// A form that shows why its request has failed, and keeps what was entered.
-export function Form({ submit, onSubmit, onCancel, danger, beside, children }: FormProps): JSX.Element {
-  const { run, isBusy, error } = useAction();
-  const form = useRef<HTMLFormElement>(null);
-  const initial = useRef<Entries>({});
-  useLayoutEffect(() => {
-    if (form.current) initial.current = readForm(form.current);
-  }, []);
-  const submitted = (event: SubmitEvent) => {
-    const entries = entriesOf(event);
-    const edited = Object.entries(entries).filter(([name, text]) => text !== initial.current[name]);
-    run(() => onSubmit(entries, Object.fromEntries(edited)));
-  };
-  return (
-    <form ref={form} class="stack" onSubmit={submitted}>
-      {children}
-      <Notice>{error}</Notice>
-      <div class="row">
-        <button type="submit" class={danger ? 'danger' : 'primary'} aria-disabled={isBusy}>
-          {submit}
-        </button>
-        {onCancel && (
-          <button type="button" onClick={onCancel}>
-            Back
-          </button>
-        )}
-        {beside}
-      </div>
-    </form>
-  );
 }
 
 type SearchProps = Children & { query: URLSearchParams; submit?: string; onSearch?: (entries: Entries) => void };
@@ -145,61 +102,5 @@ export function Search({
         </button>
       </form>
     </search>
-  );
-}
-
-function Dialog({ title, onClose, children }: Children & { title: string; onClose: () => void }): JSX.Element {
-  const dialog = useRef<HTMLDialogElement>(null);
-  useEffect(() => dialog.current?.showModal(), []);
-  return (
-    <dialog ref={dialog} aria-label={title} onClose={onClose}>
-      <h2>{title}</h2>
-      {children}
-    </dialog>
-  );
-}
-
-type AskProps = Omit<FormProps, 'submit' | 'onCancel'> & { label: string; title: string; submit?: string };
-
-// A button that opens a form in a dialog.
-export function Ask({ label, title, submit = label, onSubmit, ...form }: AskProps): JSX.Element {
-  const [isOpen, setOpen] = useState(false);
-  const button = useRef<HTMLButtonElement>(null);
-  // Closing the dialog, instead of just removing it, gives the focus back to the button.
-  const close = () => (button.current?.nextElementSibling as HTMLDialogElement | null)?.close();
-  return (
-    <>
-      <button ref={button} type="button" onClick={() => setOpen(true)}>
-        {label}
-      </button>
-      {isOpen && (
-        <Dialog title={title} onClose={() => setOpen(false)}>
-          <Form {...form} submit={submit} onCancel={close} onSubmit={(...given) => onSubmit(...given).then(close)} />
-        </Dialog>
-      )}
-    </>
-  );
-}
-
-type ActProps = Children & { action: () => Promise<unknown>; primary?: boolean; disabled?: boolean };
-
-// A button that sends its request at once.
-export function Act({ action, primary, disabled, children }: ActProps): JSX.Element {
-  const { run, isBusy, error } = useAction();
-  // The second click of a double click is no second request.
-  const clicked = (event: MouseEvent) => event.detail > 1 || run(action);
-  return (
-    <>
-      <button
-        type="button"
-        class={primary ? 'primary' : undefined}
-        disabled={disabled}
-        aria-disabled={isBusy}
-        onClick={clicked}
-      >
-        {children}
-      </button>
-      <Notice>{error}</Notice>
-    </>
   );
 }

@@ -4,7 +4,8 @@ import type { JSX } from 'preact';
 import type { GraphNode } from '../api.generated';
 import { plural } from '../format';
 import { useLoad } from '../load';
-import { Await, Empty, type Tone } from './layout';
+import { Empty, type Tone } from './layout';
+import { Await } from './loaded';
 
 const BOX = { width: 156, height: 48 };
 const NAME_MAX = 18;
@@ -83,7 +84,9 @@ function curve(points: Point[]): string {
 export function Graph({ nodes, visits }: { nodes: GraphNode[]; visits?: Map<number, Visit> }): JSX.Element {
   const isDrawn = nodes.length > 0 && nodes.length <= NODES_MAX;
   const room = (document.querySelector('main')?.clientWidth ?? 0) - 80;
-  const loaded = useLoad(JSON.stringify(nodes), async () => (isDrawn ? layOut(nodes, room) : null), { once: true });
+  const loaded = useLoad(['graph', JSON.stringify(nodes)], async () => (isDrawn ? layOut(nodes, room) : null), {
+    once: true,
+  });
   const isTaken = (node: number) => !visits || visits.has(node);
   const box = ({ node, x, y }: Point & { node: GraphNode }) => {
     const visit = visits?.get(node.node);

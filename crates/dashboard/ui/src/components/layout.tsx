@@ -1,10 +1,9 @@
 // What pages are made of.
 
 import type { ComponentChildren, JSX } from 'preact';
-import { ApiError } from '../api';
 import { time, words } from '../format';
-import type { Loaded } from '../load';
 import { changed } from '../location';
+import { useIsStale } from './loaded';
 
 export type Tone = 'good' | 'bad' | 'wait' | 'busy' | 'quiet';
 export type Children = { children?: ComponentChildren };
@@ -21,8 +20,13 @@ export function toneOf(state: string): Tone {
   return (Object.keys(TONES) as Tone[]).find((tone) => TONES[tone].includes(state)) ?? 'quiet';
 }
 
+// What was good when it was last read may no longer be.
+export function useTone(tone: Tone): Tone {
+  return useIsStale() && ['good', 'busy'].includes(tone) ? 'quiet' : tone;
+}
+
 export function State({ name, tone = toneOf(name) }: { name: string; tone?: Tone }): JSX.Element {
-  return <span class={`state ${tone}`}>{words(name)}</span>;
+  return <span class={`state ${useTone(tone)}`}>{words(name)}</span>;
 }
 
 export function Time({ at }: { at?: string | null }): JSX.Element {
@@ -74,8 +78,9 @@ type StatProps = Children & { label: string; value: string; tone?: Tone | false;
 
 export function Stat({ label, value, tone, href, children }: StatProps): JSX.Element {
   const Tag = href ? 'a' : 'div';
+  const shown = useTone(tone || 'quiet');
   return (
-    <Tag class={`stat ${tone || ''}`} href={href}>
+    <Tag class={`stat ${tone ? shown : ''}`} href={href}>
       <span class="label">{label}</span> <strong>{value}</strong> <span class="note">{children}</span>
     </Tag>
   );
@@ -107,24 +112,6 @@ export function Notice({ tone = 'bad', children }: Children & { tone?: Tone }): 
 
 export function Empty({ children }: Children): JSX.Element {
   return <p class="empty">{children}</p>;
-}
-
-// Draws what has been loaded, below the error of the last attempt if there is one.
-export function Await<T>({
-  loaded,
-  children,
-}: {
-  loaded: Loaded<T>;
-  children: (data: T) => ComponentChildren;
-}): JSX.Element {
-  const { data, error } = loaded;
-  const prefix = data === undefined ? (error instanceof ApiError ? '' : 'Cannot load: ') : 'Cannot refresh: ';
-  return (
-    <>
-      <Notice>{error && prefix + error.message}</Notice>
-      {data !== undefined ? children(data) : !error && <p class="empty loading">Loading …</p>}
-    </>
-  );
 }
 
 type Regional = { missing_regions?: string[]; geo_pending?: string[] };
@@ -167,7 +154,7 @@ export function Pager({ query, next }: { query: URLSearchParams; next?: string |
 // A bar that is filled to `share`. The text beside it has to say the same.
 export function Meter({ share, tone = 'busy' }: { share: number; tone?: Tone }): JSX.Element {
   return (
-    <span class={`meter ${tone}`}>
+    <span class={`meter ${useTone(tone)}`}>
       <span style={{ width: `${100 * Math.max(0, Math.min(1, share))}%` }} />
     </span>
   );

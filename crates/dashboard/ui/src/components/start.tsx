@@ -5,7 +5,8 @@ import { post } from '../api';
 import type { Started, Workflow } from '../api.generated';
 import { stringify } from '../json';
 import { go, sessionLink } from '../location';
-import { type Entries, Field, Form, parseField } from './forms';
+import { Form } from './actions';
+import { type Entries, Field, parseField } from './forms';
 
 type Input = NonNullable<Workflow['inputs']>[number];
 

@@ -10,8 +10,8 @@ export type Column<T> = [title: string, cell: (row: T) => ComponentChildren, kin
 type Props<T> = {
   columns: (Column<T> | false)[];
   rows: T[];
-  // Rows with buttons need a key, so that the focus stays with its row when others come or go.
-  keyOf?: (row: T) => string;
+  // What identifies a row, so that its focus, its state and its failures stay with it when others come or go.
+  keyOf: (row: T) => string;
   empty?: ComponentChildren;
 };
 
@@ -48,8 +48,8 @@ export function Table<T>({ columns, rows, keyOf, empty = 'None.' }: Props<T>): J
           </tr>
         </thead>
         <tbody>
-          {rows.map((row, index) => (
-            <tr key={keyOf?.(row) ?? index}>
+          {rows.map((row) => (
+            <tr key={keyOf?.(row)}>
               {shown.map((column) => (
                 <GuardedCell key={column[0]} column={column} row={row} />
               ))}

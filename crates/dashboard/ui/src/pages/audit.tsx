@@ -4,8 +4,10 @@ import type { JSX } from 'preact';
 import { useState } from 'preact/hooks';
 import { get, withQuery } from '../api';
 import type * as Api from '../api.generated';
-import { Act, Field, Search } from '../components/forms';
-import { Await, Head, Notice, Pager, State, Time } from '../components/layout';
+import { Act } from '../components/actions';
+import { Field, Search } from '../components/forms';
+import { Head, Notice, Pager, State, Time } from '../components/layout';
+import { Await } from '../components/loaded';
 import { Table } from '../components/table';
 import { plural, words } from '../format';
 import { useLoad } from '../load';
@@ -35,7 +37,7 @@ export function Audit({ query }: PageProps): JSX.Element {
     query.get(name),
   );
   const hours = query.get('hours') || '24';
-  const loaded = useLoad(String(query), (signal) => {
+  const loaded = useLoad(['audit', String(query)], (signal) => {
     const since = Number(hours) ? new Date(Date.now() - Number(hours) * HOUR_MS).toISOString() : null;
     return get<Api.AuditPage>(withQuery('/v1/audit', { subject, tenant, action, denied, after, since }), signal);
   });

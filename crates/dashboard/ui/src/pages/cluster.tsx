@@ -3,7 +3,8 @@
 import type { JSX } from 'preact';
 import { get, getLocal } from '../api';
 import type * as Api from '../api.generated';
-import { Await, Head, Notice, Panel, State, Time } from '../components/layout';
+import { Head, Notice, Panel, State, Time } from '../components/layout';
+import { Await } from '../components/loaded';
 import { byZone, Moves, ShardMap } from '../components/placement';
 import { Table } from '../components/table';
 import { bytes, count, ms } from '../format';
@@ -122,7 +123,7 @@ function Tables({ cluster, replicas }: { cluster: Api.Cluster; replicas: Api.Rep
 }
 
 export function Cluster(): JSX.Element {
-  const loaded = useLoad('', read);
+  const loaded = useLoad(['cluster'], read);
   const cluster = loaded.data?.cluster;
   const node = cluster && nodeNames(cluster)(cluster.node);
   const about =

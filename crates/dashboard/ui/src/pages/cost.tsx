@@ -4,7 +4,8 @@ import type { JSX } from 'preact';
 import type { Trend } from '../api.generated';
 import { Chart, type Line, PALETTE } from '../components/chart';
 import { Field, Search } from '../components/forms';
-import { Await, Filter, Head, Meter, Missing, Pager, Panel, Tabs } from '../components/layout';
+import { Filter, Head, Meter, Missing, Pager, Panel, Tabs } from '../components/layout';
+import { Await } from '../components/loaded';
 import { CostTotals, getSeries, sessionsOf, Windows } from '../components/series';
 import { Table } from '../components/table';
 import { count, percent, sum, usd } from '../format';
@@ -67,7 +68,7 @@ function Groups({ series, by }: { series: Trend; by: string }): JSX.Element {
 
 export function Cost({ query }: PageProps): JSX.Element {
   const [window, by, tenant] = [query.get('window') || '24h', query.get('by') || 'workflow', query.get('tenant')];
-  const loaded = useLoad(String(query), (signal) =>
+  const loaded = useLoad(['cost', String(query)], (signal) =>
     getSeries({ indicator: 'agent_response', window, by, tenant, offset: query.get('cursor') }, signal),
   );
   const label = by.startsWith(LABEL) ? by.slice(LABEL.length) : '';

@@ -4,7 +4,8 @@ import type { JSX } from 'preact';
 import { get, getExact, path, withQuery } from '../api';
 import type { Description, InboxPage } from '../api.generated';
 import { Decisions } from '../components/decisions';
-import { Await, Empty, Head, Missing, Pager } from '../components/layout';
+import { Empty, Head, Missing, Pager } from '../components/layout';
+import { Await } from '../components/loaded';
 import { Labels } from '../components/sessions';
 import { useLoad } from '../load';
 import { type PageProps, sessionLink } from '../location';
@@ -13,9 +14,13 @@ const PAGE_SIZE = 20;
 
 // The labels of a session never change, so they are read once.
 function About({ session, workflow }: { session: string; workflow?: string }): JSX.Element {
-  const { data } = useLoad(session, (signal) => get<Description>(path`/v1/sessions/${session}/describe`, signal), {
-    once: true,
-  });
+  const { data } = useLoad(
+    ['about', session],
+    (signal) => get<Description>(path`/v1/sessions/${session}/describe`, signal),
+    {
+      once: true,
+    },
+  );
   return (
     <div class="session one-line">
       <a href={sessionLink(session)}>
@@ -28,7 +33,7 @@ function About({ session, workflow }: { session: string; workflow?: string }): J
 
 export function Inbox({ query }: PageProps): JSX.Element {
   const url = withQuery('/v1/inbox', { limit: PAGE_SIZE, cursor: query.get('cursor') });
-  const loaded = useLoad(url, (signal) => getExact<InboxPage>(url, signal));
+  const loaded = useLoad(['inbox', url], (signal) => getExact<InboxPage>(url, signal));
   return (
     <>
       <Head title="Inbox" about="Approvals and paused budgets, oldest first." />

@@ -4,8 +4,10 @@ import type { JSX } from 'preact';
 import { useState } from 'preact/hooks';
 import { get, getExact, may, path, post, send, withQuery } from '../api';
 import type * as Api from '../api.generated';
-import { Ask, type Entries, Field, parseField, Search } from '../components/forms';
-import { Await, Head, Missing, Notice, Pager, Time } from '../components/layout';
+import { Ask } from '../components/actions';
+import { type Entries, Field, parseField, Search } from '../components/forms';
+import { Head, Missing, Notice, Pager, Time } from '../components/layout';
+import { Await } from '../components/loaded';
 import { regionColumn, Table } from '../components/table';
 import { Json, Prose } from '../components/values';
 import { bytes, count, ms } from '../format';
@@ -23,7 +25,7 @@ type EditorProps = { url: string; record?: Api.Record; onChange: () => void };
 
 export function Namespaces({ query }: PageProps): JSX.Element {
   const url = withQuery('/v1/memory', { cursor: query.get('cursor') });
-  const loaded = useLoad(url, (signal) => get<Api.NamespaceList>(url, signal));
+  const loaded = useLoad(['namespaces', url], (signal) => get<Api.NamespaceList>(url, signal));
   const life = (duration: number) => (duration ? ms(duration) : 'no limit');
   return (
     <>
@@ -119,7 +121,7 @@ export function Records({ name, query }: PageProps): JSX.Element {
       ? post(`${url}/search`, { text, prefix: prefix ?? '', limit: PAGE_SIZE })
       : getExact(withQuery(`${url}/records`, { prefix, cursor, limit: PAGE_SIZE }), signal);
   // Each search may cost a call of a model, so it is repeated only after an edit.
-  const loaded = useLoad(`${query} ${text && edits}`, read, { once: Boolean(text) });
+  const loaded = useLoad(['records', `${query} ${text && edits}`], read, { once: Boolean(text) });
   const actions = (record: Api.Record) => (
     <div class="row">
       <Editor url={url} record={record} onChange={onChange} />

@@ -4,7 +4,8 @@ import type { JSX } from 'preact';
 import { get, type Parameters, withQuery } from '../api';
 import type * as Api from '../api.generated';
 import { Chart } from '../components/chart';
-import { Await, Empty, Filter, Head, Missing, Pager, Panel, Stat, State, Tabs, toneOf } from '../components/layout';
+import { Empty, Filter, Head, Missing, Pager, Panel, Stat, State, Tabs, toneOf } from '../components/layout';
+import { Await } from '../components/loaded';
 import { amount, getSeries, measure, Percentiles, sessionsOf, Windows } from '../components/series';
 import { Table } from '../components/table';
 import { count, ms, percent, time } from '../format';
@@ -188,13 +189,13 @@ function Details({
 export function ObjectivePage({ name, query }: PageProps): JSX.Element {
   const [window, by] = [query.get('window'), query.get('by') || 'workflow'];
   const filters = GROUPS.flatMap((group) => (query.get(group) ? [[group, query.get(group)] as const] : []));
-  const loaded = useLoad(JSON.stringify([window, filters]), (signal) =>
+  const loaded = useLoad(['objective-page', JSON.stringify([window, filters])], (signal) =>
     Promise.all([
       get<Api.ServiceLevels>(withQuery('/v1/sla', { window }), signal),
       getSeries({ objective: name, window, ...Object.fromEntries(filters) }, signal),
     ]),
   );
-  const grouped = useLoad(String(query), (signal) =>
+  const grouped = useLoad(['objective-page', String(query)], (signal) =>
     getSeries(
       { objective: name, window, by, offset: query.get('cursor'), points: 'false', ...Object.fromEntries(filters) },
       signal,

@@ -4,7 +4,8 @@ import type { JSX } from 'preact';
 import { get, getLocal, may, withQuery } from '../api';
 import type * as Api from '../api.generated';
 import { toolOf } from '../components/decisions';
-import { Await, Head, missingRegions, Panel, Stat, Time, type Tone } from '../components/layout';
+import { Head, missingRegions, Panel, Stat, Time, type Tone } from '../components/layout';
+import { Await } from '../components/loaded';
 import { getSeries, Outcomes, objectiveLink, Percentiles, Windows } from '../components/series';
 import { findSessions, SessionTable } from '../components/sessions';
 import { Table } from '../components/table';
@@ -90,7 +91,7 @@ function problemsOf({ cluster, levels, alerts, queues }: Awaited<ReturnType<type
 }
 
 function Health(): JSX.Element {
-  const loaded = useLoad('', readHealth);
+  const loaded = useLoad(['health'], readHealth);
   return (
     <Await loaded={loaded}>
       {(health) => {
@@ -128,7 +129,7 @@ function Health(): JSX.Element {
 }
 
 function Traffic({ window }: { window: string }): JSX.Element {
-  const loaded = useLoad(window, (signal) =>
+  const loaded = useLoad(['traffic', window], (signal) =>
     Promise.all(['session_completion', 'agent_response'].map((indicator) => getSeries({ indicator, window }, signal))),
   );
   return (
@@ -174,7 +175,7 @@ function Traffic({ window }: { window: string }): JSX.Element {
 }
 
 function Waiting(): JSX.Element | null {
-  const { data, error } = useLoad('', (signal) =>
+  const { data, error } = useLoad(['waiting'], (signal) =>
     get<Api.InboxPage>(withQuery('/v1/inbox', { limit: INBOX_MAX }), signal),
   );
   const approvals = (data?.approvals ?? []).map((entry) => ({
@@ -208,7 +209,7 @@ function Waiting(): JSX.Element | null {
 }
 
 function Newest(): JSX.Element {
-  const loaded = useLoad('', (signal) => findSessions({}, ROWS, signal));
+  const loaded = useLoad(['newest'], (signal) => findSessions({}, ROWS, signal));
   const empty = (
     <>
       No sessions yet. <a href={link('/workflows')}>Start a workflow.</a>

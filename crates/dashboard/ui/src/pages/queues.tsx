@@ -4,8 +4,10 @@ import type { JSX } from 'preact';
 import { useState } from 'preact/hooks';
 import { get, getLocal, may, path, post, send } from '../api';
 import type * as Api from '../api.generated';
-import { Act, Ask, type Entries, Field } from '../components/forms';
-import { Await, Filter, Head, Meter, Missing, Notice, Pager, Panel, State, Time } from '../components/layout';
+import { Act, Ask } from '../components/actions';
+import { type Entries, Field } from '../components/forms';
+import { Filter, Head, Meter, Missing, Notice, Pager, Panel, State, Time } from '../components/layout';
+import { Await } from '../components/loaded';
 import { findSessions, SessionName } from '../components/sessions';
 import { regionColumn, Table } from '../components/table';
 import { count, ms, plural } from '../format';
@@ -49,7 +51,7 @@ function Limit({ queue, limit, per_ms: period }: Api.Queue): JSX.Element {
 function DeadLetters({ query }: { query: URLSearchParams }): JSX.Element {
   const queue = query.get('queue');
   const filter = { status: 'failed', failed_queue: queue, cursor: query.get('cursor') };
-  const loaded = useLoad(String(query), (signal) => findSessions(filter, LETTERS_MAX, signal));
+  const loaded = useLoad(['dead-letters', String(query)], (signal) => findSessions(filter, LETTERS_MAX, signal));
   const [ticked, setTicked] = useState<string[]>([]);
   const [outcome, setOutcome] = useState('');
   const failed = loaded.data?.sessions ?? [];
@@ -121,7 +123,7 @@ function DeadLetters({ query }: { query: URLSearchParams }): JSX.Element {
 }
 
 export function Queues({ query }: PageProps): JSX.Element {
-  const loaded = useLoad('', (signal) =>
+  const loaded = useLoad(['queues'], (signal) =>
     Promise.all([
       get<Api.QueueList>('/v1/queues', signal),
       get<Api.WorkerList>('/v1/workers', signal),

@@ -3,8 +3,9 @@
 import type { JSX } from 'preact';
 import { get, getLocal, isRouted, may, path, post } from '../api';
 import type * as Api from '../api.generated';
-import { Ask } from '../components/forms';
-import { Await, Facts, Head, Notice, Panel, State, Time, toneOf } from '../components/layout';
+import { Ask } from '../components/actions';
+import { Facts, Head, Notice, Panel, State, Time, toneOf } from '../components/layout';
+import { Await } from '../components/loaded';
 import { Table } from '../components/table';
 import { count, ms, plural } from '../format';
 import { useLoad } from '../load';
@@ -218,7 +219,7 @@ function OwnCluster({ role, degraded, partner, shards }: Api.Standby): JSX.Eleme
 }
 
 export function Regions(): JSX.Element {
-  const loaded = useLoad('', read);
+  const loaded = useLoad(['regions'], read);
   const about =
     loaded.data &&
     !loaded.data.world &&

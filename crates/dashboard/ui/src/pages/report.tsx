@@ -3,8 +3,10 @@
 import type { JSX } from 'preact';
 import { get, getBlob, getLocal, may, type Parameters, whoAmI, withQuery } from '../api';
 import type * as Api from '../api.generated';
-import { Act, Field, Search } from '../components/forms';
-import { Await, Head, Panel, State } from '../components/layout';
+import { Act } from '../components/actions';
+import { Field, Search } from '../components/forms';
+import { Head, Panel, State } from '../components/layout';
+import { Await } from '../components/loaded';
 import { amount, CostTotals, measure } from '../components/series';
 import { regionColumn, Table } from '../components/table';
 import { save } from '../components/values';
@@ -35,7 +37,7 @@ function Choice({ query }: { query: URLSearchParams }): JSX.Element | null {
       get<Api.ServiceLevels>('/v1/sla?window=1m', signal),
       may('tenants.read') ? getLocal<Api.TenantList>('/v1/tenants', signal) : null,
     ]);
-  const { data } = useLoad('', read, { everyMs: 60_000 });
+  const { data } = useLoad(['choice'], read, { everyMs: 60_000 });
   if (!data) return null;
   const [months, tenant] = [keptMonths(data[0]), query.get('tenant') ?? ''];
   const tenants = data[1] && [...new Set(['', ...data[1].tenants.map((of) => of.tenant), tenant])];
@@ -110,7 +112,7 @@ function describe({ at, period, records_since: since }: Api.ServiceLevels): stri
 
 export function Report({ query }: PageProps): JSX.Element {
   const [window, tenant] = [query.get('month') || 'month', query.get('tenant')];
-  const loaded = useLoad(String(query), (signal) =>
+  const loaded = useLoad(['report', String(query)], (signal) =>
     get<Api.ServiceLevels>(withQuery('/v1/sla', { window, tenant }), signal),
   );
   return (

@@ -3,8 +3,9 @@
 import type { JSX } from 'preact';
 import { get, may, path, post, withQuery } from '../api';
 import type { Schedule, ScheduleList } from '../api.generated';
-import { Act } from '../components/forms';
-import { Await, Head, Missing, Pager, State, Time } from '../components/layout';
+import { Act } from '../components/actions';
+import { Head, Missing, Pager, State, Time } from '../components/layout';
+import { Await } from '../components/loaded';
 import { regionColumn, Table } from '../components/table';
 import { count, plural } from '../format';
 import { useLoad } from '../load';
@@ -51,7 +52,7 @@ function Last({ name, last_slot: last, started, skipped }: Schedule): JSX.Elemen
 
 export function Schedules({ query }: PageProps): JSX.Element {
   const url = withQuery('/v1/schedules', { cursor: query.get('cursor') });
-  const loaded = useLoad(url, (signal) => get<ScheduleList>(url, signal));
+  const loaded = useLoad(['schedules', url], (signal) => get<ScheduleList>(url, signal));
   return (
     <>
       <Head title="Schedules" about="Times are in the time zone of this browser." />

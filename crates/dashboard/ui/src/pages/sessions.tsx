@@ -2,7 +2,8 @@
 
 import type { JSX } from 'preact';
 import { type Entries, Field, Search } from '../components/forms';
-import { Await, Filter, Head, Missing, Pager, Tabs } from '../components/layout';
+import { Filter, Head, Missing, Pager, Tabs } from '../components/layout';
+import { Await } from '../components/loaded';
 import { findSessions, SessionTable } from '../components/sessions';
 import { ms, time } from '../format';
 import { useLoad } from '../load';
@@ -36,7 +37,7 @@ function search({ text = '', workflow, label, since, until }: Entries): void {
 
 export function Sessions({ query }: PageProps): JSX.Element {
   const filter = Object.fromEntries([...FIELDS, ...Object.keys(CHIPS)].map((name) => [name, query.get(name)]));
-  const loaded = useLoad(String(query), (signal) => findSessions(filter, PAGE_SIZE, signal));
+  const loaded = useLoad(['sessions', String(query)], (signal) => findSessions(filter, PAGE_SIZE, signal));
   const chips = Object.entries(CHIPS).flatMap(([name, describe]) => {
     const value = query.get(name);
     return value

@@ -4,7 +4,8 @@ import type { JSX } from 'preact';
 import { useEffect, useState } from 'preact/hooks';
 import { signInSettings as settings } from '../../settings.js';
 import { hasToken, setToken } from '../api';
-import { Field, Form } from '../components/forms';
+import { Form } from '../components/actions';
+import { Field } from '../components/forms';
 import { Notice } from '../components/layout';
 import { leaveForIssuer, signOut } from '../sign-in';
 

@@ -3,7 +3,8 @@
 import type { JSX } from 'preact';
 import { get, may, withQuery } from '../api';
 import type * as Api from '../api.generated';
-import { Await, Head, Meter, Missing, Notice, Panel, State, Time } from '../components/layout';
+import { Head, Meter, Missing, Notice, Panel, State, Time } from '../components/layout';
+import { Await } from '../components/loaded';
 import { amount, measure, objectiveLink, Windows } from '../components/series';
 import { type Column, regionColumn, Table } from '../components/table';
 import { ms, percent } from '../format';
@@ -149,7 +150,7 @@ function Alerts({ alerts, empty }: { alerts: Api.Alert[]; empty?: string }): JSX
 
 export function ServiceLevels({ query }: PageProps): JSX.Element {
   const window = query.get('window') ?? '';
-  const loaded = useLoad(window, (signal) =>
+  const loaded = useLoad(['service-levels', window], (signal) =>
     Promise.all([get<Api.ServiceLevels>(withQuery('/v1/sla', { window }), signal), getAlerts(signal)]),
   );
   return (

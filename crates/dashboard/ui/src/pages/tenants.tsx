@@ -4,8 +4,10 @@ import type { JSX } from 'preact';
 import { useState } from 'preact/hooks';
 import { get, may, path, post, send, whoAmI, withQuery } from '../api';
 import type * as Api from '../api.generated';
-import { Act, Ask, type Entries, Field } from '../components/forms';
-import { Await, Head, Meter, Missing, Panel, State, Time } from '../components/layout';
+import { Act, Ask } from '../components/actions';
+import { type Entries, Field } from '../components/forms';
+import { Head, Meter, Missing, Panel, State, Time } from '../components/layout';
+import { Await } from '../components/loaded';
 import { regionColumn, Table } from '../components/table';
 import { count, usd } from '../format';
 import { useLoad } from '../load';
@@ -79,7 +81,7 @@ function Use({ quota, used, limit }: Api.QuotaUse): JSX.Element {
 }
 
 export function Tenants(): JSX.Element {
-  const loaded = useLoad('', (signal) =>
+  const loaded = useLoad(['tenants'], (signal) =>
     get<Api.TenantList>(may('tenants.read') ? '/v1/tenants' : '/v1/tenant', signal),
   );
   return (
@@ -123,7 +125,7 @@ function stateOf({ revoked_at: revoked, expires_at: expires }: Api.TokenSummary)
 
 export function Tokens(): JSX.Element {
   const url = withQuery('/v1/tokens', { all_tenants: may('tenants.read') });
-  const loaded = useLoad(url, (signal) => get<Api.TokenList>(url, signal));
+  const loaded = useLoad(['tokens', url], (signal) => get<Api.TokenList>(url, signal));
   const [created, setCreated] = useState<Api.CreatedToken>();
   const create = async ({ name, roles = '', tenant, subject, days }: Entries) => {
     const expiry = Date.now() + Number(days) * DAY_MS;

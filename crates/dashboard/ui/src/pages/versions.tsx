@@ -3,7 +3,8 @@
 import type { JSX } from 'preact';
 import { get } from '../api';
 import type * as Api from '../api.generated';
-import { Await, Missing, Panel, State } from '../components/layout';
+import { Missing, Panel, State } from '../components/layout';
+import { Await } from '../components/loaded';
 import { Table } from '../components/table';
 import { count } from '../format';
 import { useLoad } from '../load';
@@ -17,7 +18,7 @@ function state({ is_newest: isNewest, sessions, workers }: Api.WorkerVersion, is
 
 /** Nothing unless there are versions. */
 export function Versions(): JSX.Element | null {
-  const loaded = useLoad('', (signal) => get<Api.VersionList>('/v1/versions', signal));
+  const loaded = useLoad(['versions'], (signal) => get<Api.VersionList>('/v1/versions', signal));
   if (!loaded.data?.versions.length) return null;
   return (
     <Panel title="Versions">

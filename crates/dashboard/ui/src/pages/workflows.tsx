@@ -4,7 +4,8 @@ import type { JSX } from 'preact';
 import { get, getExact, getWorkflows, may, type Parameters, path, whoAmI, withQuery } from '../api';
 import type * as Api from '../api.generated';
 import { Graph } from '../components/graph';
-import { Await, Empty, Head, Missing, Notice, Panel, Tabs, Time } from '../components/layout';
+import { Empty, Head, Missing, Notice, Panel, Tabs, Time } from '../components/layout';
+import { Await } from '../components/loaded';
 import { CostTotals, getSeries, Outcomes, Percentiles, Windows } from '../components/series';
 import { findSessions, SessionTable } from '../components/sessions';
 import { StartForm } from '../components/start';
@@ -42,7 +43,7 @@ async function byWorkflow(indicator: string, window: string, signal: AbortSignal
 
 export function Workflows({ query }: PageProps): JSX.Element {
   const window = query.get('window') || '24h';
-  const loaded = useLoad(window, (signal) =>
+  const loaded = useLoad(['workflows', window], (signal) =>
     Promise.all([
       getWorkflows(signal),
       byWorkflow('session_completion', window, signal),
@@ -105,11 +106,11 @@ export function Workflows({ query }: PageProps): JSX.Element {
 
 function Statistics({ name: workflow, query }: PageProps): JSX.Element {
   const window = query.get('window') || '24h';
-  const series = useLoad(window, async (signal) => {
+  const series = useLoad(['statistics', window], async (signal) => {
     const read = (indicator: string) => getOwnSeries({ indicator, window, workflow }, signal);
     return may('sla.read') && Promise.all([read('session_completion'), read('agent_response')]);
   });
-  const latest = useLoad('', (signal) => findSessions({ workflow }, 10, signal));
+  const latest = useLoad(['statistics'], (signal) => findSessions({ workflow }, 10, signal));
   return (
     <>
       <Windows current={window} />
@@ -146,7 +147,7 @@ function Difference({ name, from, to }: { name: string; from: number; to: Api.Wo
     const [{ diffLines }, { source }] = await Promise.all([import('diff'), getWorkflow(name, from, signal)]);
     return diffLines(source, to.source, { stripTrailingCr: true, timeout: DIFF_MS }) ?? null;
   };
-  const loaded = useLoad(`${from} ${to.definition}`, compare, { once: true });
+  const loaded = useLoad(['difference', `${from} ${to.definition}`], compare, { once: true });
   return (
     <Panel title={`Changes from version ${from} to ${to.version}`}>
       <Await loaded={loaded}>
@@ -179,7 +180,7 @@ async function getVersionFigures(workflow: string, signal: AbortSignal): Promise
 
 function Versions({ workflow, query }: { workflow: Api.Workflow; query: URLSearchParams }): JSX.Element {
   const { name, version: shown = 0, versions = [] } = workflow;
-  const { data: report, error } = useLoad(name, async (signal) =>
+  const { data: report, error } = useLoad(['versions', name], async (signal) =>
     may('sla.read') && versions.length > 0 ? getVersionFigures(name, signal) : undefined,
   );
   const groups = new Map(report?.groups.map((group) => [group.key.version, group]));
@@ -236,7 +237,7 @@ export function WorkflowPage({ name, query }: PageProps): JSX.Element {
   const view = query.get('view') ?? '';
   // The form starts the latest version, so only the other views can show an earlier one.
   const version = view ? query.get('version') : null;
-  const loaded = useLoad(version ?? '', (signal) => getWorkflow(name, version, signal));
+  const loaded = useLoad(['workflow-page', version ?? ''], (signal) => getWorkflow(name, version, signal));
   const about = loaded.data && (loaded.data.version ? `Version ${loaded.data.version}` : 'Built in');
   return (
     <>

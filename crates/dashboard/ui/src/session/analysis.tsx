@@ -3,9 +3,10 @@
 import type { JSX } from 'preact';
 import { get, may, post } from '../api';
 import type * as Api from '../api.generated';
-import { Act } from '../components/forms';
+import { Act } from '../components/actions';
 import { Graph, type Visit } from '../components/graph';
-import { Await, Meter, Notice, Pager, Panel, Stat, State, Time, toneOf } from '../components/layout';
+import { Meter, Notice, Pager, Panel, Stat, State, Time, toneOf } from '../components/layout';
+import { Await } from '../components/loaded';
 import { Table } from '../components/table';
 import { Json, Large } from '../components/values';
 import { count, ms, percent, plural, sum, took, usd, words } from '../format';
@@ -43,7 +44,7 @@ export function PathTaken({ store }: Props): JSX.Element {
 }
 
 export function Profile({ store }: Props): JSX.Element {
-  const loaded = useLoad(store.id, (signal) => get<Api.Profile>(`${store.url}/profile`, signal));
+  const loaded = useLoad(['profile', store.id], (signal) => get<Api.Profile>(`${store.url}/profile`, signal));
   const share = (value: number, isLarge: boolean) => (
     <span class="share">
       <Meter share={value} tone={isLarge ? 'wait' : 'busy'} /> {percent(value, 0)}

@@ -50,7 +50,7 @@ function Child({ id, store, depth }: Scope & { id: string }): JSX.Element {
 }
 
 function Nested({ id, depth }: { id: string; depth: number }): JSX.Element {
-  const store = useSession(id);
+  const [store, { error }] = useSession(id);
   return (
     <>
       <p class="line">
@@ -59,8 +59,8 @@ function Nested({ id, depth }: { id: string; depth: number }): JSX.Element {
           {id}
         </a>
       </p>
-      <Notice>{store.error?.message}</Notice>
-      {!store.session && !store.error && <p class="quiet loading">Loading …</p>}
+      <Notice>{error?.message}</Notice>
+      {!store.session && !error && <p class="quiet loading">Loading …</p>}
       <Steps store={store} depth={depth} steps={store.inside(null)} />
     </>
   );

@@ -3,9 +3,11 @@
 import type { JSX } from 'preact';
 import { getLinked, getWorkflows, may, path, post } from '../api';
 import type * as Api from '../api.generated';
+import { Act, Ask } from '../components/actions';
 import { Decisions, RaiseForm } from '../components/decisions';
-import { Act, Ask, Field, parseField } from '../components/forms';
-import { Await, Facts, Head, Notice, State, Tabs, Time } from '../components/layout';
+import { Field, parseField } from '../components/forms';
+import { Facts, Head, Notice, State, Tabs, Time } from '../components/layout';
+import { Await } from '../components/loaded';
 import { Labels } from '../components/sessions';
 import { count, ms, plural, took, usd } from '../format';
 import { refresh, useLoad } from '../load';
@@ -54,9 +56,13 @@ function Cause({ id, error, steps }: { id: string; error: Api.Failure; steps: St
 }
 
 function CauseInChild({ id }: { id: string }): JSX.Element | null {
-  const { data } = useLoad(id, (signal) => getLinked<Api.Session>(path`/v1/sessions/${id}`, {}, signal), {
-    once: true,
-  });
+  const { data } = useLoad(
+    ['cause-in-child', id],
+    (signal) => getLinked<Api.Session>(path`/v1/sessions/${id}`, {}, signal),
+    {
+      once: true,
+    },
+  );
   return data?.error ? <Cause id={id} error={data.error} steps={data.steps} /> : null;
 }
 
@@ -82,7 +88,7 @@ function forkPoint({ events, steps }: SessionStore, end: SessionEvent): number |
 }
 
 function Failure({ store, session, error }: Props & { error: Api.Failure }): JSX.Element {
-  const newer = useLoad(session.definition, (signal) => hasNewerVersion(session, signal));
+  const newer = useLoad(['failure', session.definition], (signal) => hasNewerVersion(session, signal));
   const reasons = SPENDING.filter((reason) => [`limit_${reason}`, `limit_key_${reason}`].includes(error.code));
   const isAtLimit = reasons.length > 0;
   const end = endOf(store, session);
@@ -180,7 +186,7 @@ function Summary({ session }: Props): JSX.Element {
 }
 
 export function SessionPage({ name: id, query }: PageProps): JSX.Element {
-  const store = useSession(id);
+  const [store, loaded] = useSession(id);
   const { description: session } = store;
   const asked = query.get('view') ?? '';
   const view = (Object.hasOwn(VIEWS, asked) ? asked : '') as keyof typeof VIEWS;
@@ -201,7 +207,7 @@ export function SessionPage({ name: id, query }: PageProps): JSX.Element {
         {session && <Actions store={store} session={session} />}
         {session && <AskScore url={store.url} />}
       </Head>
-      <Await loaded={{ data: session, error: store.error }}>
+      <Await loaded={loaded}>
         {(session) => {
           const { paused, coming, queued, error, workflow, usage } = session;
           const about = { session: id, workflow };

@@ -3,7 +3,8 @@
 import type { JSX } from 'preact';
 import { may, post } from '../api';
 import type * as Api from '../api.generated';
-import { Ask, Field } from '../components/forms';
+import { Ask } from '../components/actions';
+import { Field } from '../components/forms';
 import { Panel, Time } from '../components/layout';
 import { Table } from '../components/table';
 import { sessionLink } from '../location';

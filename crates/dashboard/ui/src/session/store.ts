@@ -1,10 +1,10 @@
 // All that is known about one session, kept up to date: its steps, its events, the calls of its models, and what is
 // being written.
 
-import { useEffect, useMemo, useState } from 'preact/hooks';
+import { useEffect, useId, useMemo, useState } from 'preact/hooks';
 import { get, getAll, getExact, getLinked, path, withQuery } from '../api';
 import type * as Api from '../api.generated';
-import { keepReading } from '../load';
+import { type Loaded, useLoad } from '../load';
 import { LiveText } from './live';
 
 // The fields of events that the dashboard reads. Each type of event has some of them.
@@ -47,7 +47,8 @@ export class SessionStore {
   description?: Api.Description;
   // Read anew only when the status changes, for the input and the output.
   session?: Api.Session;
-  error?: Error;
+  // Why the calls of models could not be read. The next refresh tries again.
+  callsError?: Error;
   steps: Step[] = [];
   graph: Api.GraphNode[] = [];
   now = Date.now();
@@ -72,9 +73,8 @@ export class SessionStore {
     this.live = new LiveText(this.url, this.closed.signal, () => this.draw());
   }
 
-  open(): () => void {
-    keepReading(this.closed.signal, () => this.guarded(this.read()));
-    return () => this.closed.abort();
+  close(): void {
+    this.closed.abort();
   }
 
   inside(step: Step | null): Step[] {
@@ -111,17 +111,9 @@ export class SessionStore {
     }, DRAW_MS);
   }
 
-  private async guarded(reading: Promise<void>): Promise<void> {
-    try {
-      await reading;
-      this.error = undefined;
-    } catch (error) {
-      this.error = error as Error;
-    }
-    this.draw();
-  }
-
-  private async read(): Promise<void> {
+  // Brings all up to date. Calls must not overlap.
+  async read(): Promise<Api.Description> {
+    this.callsError = undefined;
     const { signal } = this.closed;
     const description = await getExact<Api.Description>(`${this.url}/describe`, signal);
     if (description.next_cursor) {
@@ -150,6 +142,7 @@ export class SessionStore {
       this.session = session;
       throw error;
     });
+    return description;
   }
 
   private async readSteps(): Promise<void> {
@@ -200,7 +193,7 @@ export class SessionStore {
   }
 
   private async readCalls(): Promise<void> {
-    if (this.isReadingCalls || this.error) return;
+    if (this.isReadingCalls || this.callsError) return;
     this.isReadingCalls = true;
     const readPage = async (from: number) => {
       const events = this.events.length;
@@ -210,19 +203,26 @@ export class SessionStore {
       for (const call of calls) this.calls.set(call.seq, { call, events });
       for (const seq of [from, ...calls.map(({ seq }) => seq)]) this.wantedCalls.delete(seq);
     };
-    while (this.wantedCalls.size > 0 && !this.error) await this.guarded(readPage(Math.min(...this.wantedCalls)));
+    while (this.wantedCalls.size > 0 && !this.callsError) {
+      await readPage(Math.min(...this.wantedCalls)).catch((error) => {
+        this.callsError = error;
+      });
+      this.draw();
+    }
     this.isReadingCalls = false;
   }
 }
 
-export function useSession(id: string): SessionStore {
+export function useSession(id: string): [SessionStore, Loaded<Api.Description>] {
   const store = useMemo(() => new SessionStore(id), [id]);
   const [, setDraws] = useState(0);
   useEffect(() => {
     store.onChange = () => setDraws((draws) => draws + 1);
-    return store.open();
+    return () => store.close();
   }, [store]);
-  return store;
+  const loaded = useLoad(['session', id, useId()], () => store.read());
+  // The description is shown as soon as it has come, long before the last event of a large session.
+  return [store, { ...loaded, data: store.description, error: loaded.error ?? store.callsError }];
 }
 
 // A tool is called by its name, and not by that of the step that stands for it.
