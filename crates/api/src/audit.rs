@@ -20,7 +20,7 @@ pub const FINDINGS_MAX: usize = 100;
 
 /// Lists entries.
 pub const LIST: Endpoint<AuditQuery, (), AuditPage> = Endpoint::new(Operation::ListAuditLog, |doc| {
-    doc.summary("List the administrative actions and denials of all tenants, oldest first")
+    doc.summary("List the administrative actions and denials of all tenants, by default oldest first")
         .problem(404, "The node has no `[audit]`");
 });
 
@@ -113,6 +113,11 @@ pub struct AuditEntry {
 pub struct AuditQuery {
     /// Only rows with a higher number: the `next` of the page before.
     pub after: Option<u64>,
+    /// Lists from the end of the log backwards.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub newest_first: bool,
+    /// Only rows with a lower number: with `newest_first`, the `next` of the page before.
+    pub before: Option<u64>,
     /// Only entries from this time on, in UTC.
     pub since: Option<Text<Timestamp>>,
     /// Only those of this subject.
@@ -121,6 +126,8 @@ pub struct AuditQuery {
     pub tenant: Option<String>,
     /// Only those of this action.
     pub action: Option<String>,
+    /// Only those that name this session, workflow or other thing.
+    pub object: Option<String>,
     /// Only those that were denied.
     #[serde(default)]
     pub denied: bool,
@@ -137,6 +144,7 @@ impl AuditQuery {
             && (self.subject.is_none() || self.subject == entry.subject)
             && (self.tenant.is_none() || self.tenant == entry.tenant)
             && self.action.as_ref().is_none_or(|action| *action == entry.action)
+            && (self.object.is_none() || self.object == entry.object)
             && (!self.denied || entry.outcome == AuditOutcome::Denied)
     }
 }
@@ -146,11 +154,11 @@ impl AuditQuery {
 pub struct AuditPage {
     /// Chained entries, in the order of their rows. With filters, a page may be empty although more follow.
     pub entries: Vec<AuditEntry>,
-    /// The `after` of the next page, also for rows that do not exist yet.
+    /// The `after` of the next page, also for rows that do not exist yet. With `newest_first`, its `before`.
     pub next: u64,
     /// Whether more rows exist already.
     pub more: bool,
-    /// On the last page: the latest of the entries that wait at this node to be chained.
+    /// On the page with the newest row: the latest of the entries that wait at this node to be chained.
     pub waiting: Vec<AuditEntry>,
     /// Whether more than `limit` entries wait. The earlier ones are listed once they are chained.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

@@ -54,13 +54,13 @@ pub(super) async fn log(args: Log) -> anyhow::Result<ExitCode> {
     let Log { since, subject, tenant, action, denied, follow, remote } = args;
     let client = remote.client()?;
     let mut query = AuditQuery {
-        after: None,
         since: Some(Text(since)),
         subject,
         tenant,
         action,
         denied,
         limit: Some(PAGE_MAX),
+        ..AuditQuery::default()
     };
     // An entry that was printed while it waited is not printed again with its row.
     let (mut printed, mut was_stale) = (HashSet::new(), false);

@@ -207,6 +207,7 @@ async fn a_flood_of_denials_is_counted_in_a_few_rows() {
     for _ in 0..40 {
         let response = stranger.get(format!("{}/v1/sessions", node.node.url())).send().await.unwrap();
         assert_eq!(response.status(), StatusCode::UNAUTHORIZED);
+        assert_eq!(response.headers()["www-authenticate"], "Bearer");
     }
     // A node that stops records what it has counted.
     let Fixture { node: process, temp: directory, vendor: _vendor, .. } = node;
@@ -284,6 +285,34 @@ async fn receiver() -> (String, Arc<Mutex<Vec<Value>>>) {
     let routes = axum::Router::new().route("/", axum::routing::post(take));
     tokio::spawn(async move { axum::serve(listener, routes).await });
     (format!("https = {{url = {url:?}, token_env = \"SINK_TOKEN\"}}\n"), accepted)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn pages_from_the_end_have_the_same_entries_backwards() {
+    let temp = tempfile::tempdir().unwrap();
+    let cluster = cluster(temp.path(), &addresses(1), "[node]\nshards = 1\n").await;
+    let url = cluster.url(0);
+    // More than one scan of the table reads.
+    for number in 0..600 {
+        send(Method::PUT, format!("{url}/v1/queues/q{}", number % 3), &json!({"limit": number + 1})).await;
+    }
+    let read = async |query: String| -> api::audit::AuditPage {
+        reqwest::get(format!("{url}/v1/audit?{query}")).await.unwrap().json().await.unwrap()
+    };
+    for (filter, limit, count) in [("", 550, 600), ("&object=q1", 70, 200)] {
+        let query = format!("action=SetQueue{filter}");
+        let mut forwards = read(format!("{query}&limit=1000")).await.entries;
+        assert_eq!(forwards.len(), count);
+        let query = format!("{query}&limit={limit}&newest_first=true");
+        let mut page = read(query.clone()).await;
+        let mut backwards = page.entries.clone();
+        while page.more {
+            page = read(format!("{query}&before={}", page.next)).await;
+            backwards.extend(page.entries.clone());
+        }
+        forwards.reverse();
+        assert_eq!(backwards, forwards);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -46,10 +46,14 @@ impl Ends {
 
 /// The number of the last row of which a condition holds that holds only of a prefix of the rows; 0 if there is none.
 pub(super) fn last_where(tables: &impl Read, holds: impl Fn(&AuditRow) -> bool) -> u64 {
+    bisect(tables, |_, row| holds(row))
+}
+
+fn bisect(tables: &impl Read, holds: impl Fn(u64, &AuditRow) -> bool) -> u64 {
     let (mut found, mut highest) = (0, u64::MAX);
     while found < highest {
         let middle = found + (highest - found).div_ceil(2);
-        match audit_rows(tables, middle, 1).pop().filter(|(_, row)| holds(row)) {
+        match audit_rows(tables, middle, 1).pop().filter(|(seq, row)| holds(*seq, row)) {
             Some((seq, _)) => found = seq,
             None => highest = middle - 1,
         }
@@ -64,6 +68,19 @@ pub(super) fn rows<T: Read>(tables: &T, from: u64) -> impl Iterator<Item = (u64,
         let scanned = audit_rows(tables, next?, ROWS_PER_SCAN);
         next = scanned.last()?.0.checked_add(1);
         Some(scanned)
+    });
+    scans.flatten()
+}
+
+/// All rows up to a number, the last one first.
+pub(super) fn rows_backwards<T: Read>(tables: &T, through: u64) -> impl Iterator<Item = (u64, AuditRow)> {
+    let mut through = through;
+    let scans = std::iter::from_fn(move || {
+        // Tables are scanned only forwards, and the numbers may have gaps of any size.
+        let last = Some(bisect(tables, |seq, _| seq <= through)).filter(|last| *last > 0)?;
+        through = last.saturating_sub(ROWS_PER_SCAN as u64);
+        let scanned = audit_rows(tables, through + 1, ROWS_PER_SCAN);
+        Some(scanned.into_iter().rev().filter(move |(seq, _)| *seq <= last))
     });
     scans.flatten()
 }

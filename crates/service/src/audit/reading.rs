@@ -7,7 +7,7 @@ use api::{
     audit::{Anchor, AuditEntry, AuditPage, AuditQuery, AuditVerdict, PAGE_MAX, VerifyAuditQuery},
     error,
 };
-use machine::{AuditCursor, AuditLink, AuditUpdate, audit_head, audit_rows, audit_sent};
+use machine::{AuditCursor, AuditLink, AuditRow, AuditUpdate, audit_head, audit_rows, audit_sent};
 use tokio::{task::spawn_blocking, time::timeout};
 
 use super::{Audit, CATCH_UP_TIMEOUT, chain, verify::verify};
@@ -48,12 +48,17 @@ impl Audit {
         let view = self.group()?.view();
         // No entry is later than its row.
         let older = || query.since.map(|since| chain::last_where(&view, |row| row.at < since.0));
-        let mut next = query.after.or_else(older).unwrap_or(0);
-        let (mut entries, mut more) = (Vec::new(), false);
-        let rows = next.checked_add(1).into_iter().flat_map(|from| chain::rows(&view, from));
+        let after = query.after.or_else(older).unwrap_or(0);
         // A row that was added beyond the end must not make a follower of the log skip those before it.
         let last = audit_head(&view).map_or(u64::MAX, |head| head.last.seq);
-        for (scanned, (seq, row)) in rows.take_while(|(seq, _)| *seq <= last).enumerate() {
+        let last = query.before.map_or(last, |before| last.min(before.saturating_sub(1)));
+        let (rows, mut next): (Box<dyn Iterator<Item = (u64, AuditRow)>>, u64) = if query.newest_first {
+            (Box::new(chain::rows_backwards(&view, last)), last.saturating_add(1))
+        } else {
+            (Box::new(after.checked_add(1).into_iter().flat_map(|from| chain::rows(&view, from))), after)
+        };
+        let (mut entries, mut more) = (Vec::new(), false);
+        for (scanned, (seq, row)) in rows.take_while(|(seq, _)| after < *seq && *seq <= last).enumerate() {
             more = entries.len() == limit || scanned == SCANNED_MAX;
             if more {
                 break;
@@ -61,11 +66,15 @@ impl Audit {
             next = seq;
             entries.extend(Some(chain::show(&self.keys, seq, &row)).filter(|entry| query.matches(entry)));
         }
-        waiting.retain(|entry| !more && !chain::is_chained(&view, entry));
+        let has_end = query.before.is_none() && (query.newest_first || !more);
+        waiting.retain(|entry| has_end && !chain::is_chained(&view, entry));
         view.check().map_err(errors::storage)?;
         let more_waiting = waiting.len() > limit;
         if more_waiting {
             waiting.remove(0);
+        }
+        if query.newest_first {
+            waiting.reverse();
         }
         Ok(AuditPage { entries, next, more, waiting, more_waiting, stale })
     }
