@@ -11,7 +11,7 @@ use tokio::{
 };
 use tokio_rustls::TlsAcceptor;
 
-use crate::{Connection, ListenerKind, Sockets, Tls};
+use crate::{Connection, ListenerKind, Port, Sockets, Tls};
 
 /// Timeout of a handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -90,6 +90,15 @@ impl Listener for Incoming {
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
         Ok(self.address)
+    }
+}
+
+impl Port for Incoming {
+    /// In TLS 1.3 a client sends its request before the server has finished the handshake.
+    fn close(mut self) -> impl tokio_stream::Stream<Item = (Connection, SocketAddr)> + Send {
+        self.task.abort();
+        // Each handshake holds a sender, so the channel ends with the last of them.
+        futures_util::stream::poll_fn(move |context| self.streams.poll_recv(context))
     }
 }
 

@@ -38,7 +38,7 @@ pub use incoming::Incoming;
 pub use material::{Expiry, Material};
 pub use names::Peers;
 pub use shedding::{Duplex, Refuse};
-pub use sockets::{ListenerKind, Sockets};
+pub use sockets::{ListenerKind, Port, Sockets};
 use tokio::sync::watch;
 use tokio_rustls::rustls::pki_types::{CertificateDer, pem::PemObject as _};
 

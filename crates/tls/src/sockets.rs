@@ -19,6 +19,8 @@ use crate::{Refuse, Tls, shedding::Shedding};
 
 /// Pause after an accept has failed for a lack of files or memory.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// Maximum number of connections that are taken from the kernel's queue when the port closes.
+const QUEUED_MAX: usize = 1_024;
 /// Minimum interval between the log lines of a listener.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -43,6 +45,12 @@ impl ListenerKind {
         };
         descriptor < limit - kept
     }
+}
+
+/// A listener that can stop without dropping clients that already count as connected.
+pub trait Port: Listener<Addr = SocketAddr> {
+    /// Closes the port, and yields the connections that were on their way. Their clients may have sent a request.
+    fn close(self) -> impl Stream<Item = (Self::Io, SocketAddr)> + Send;
 }
 
 /// A TCP listener for axum and tonic. It refuses a new connection if files are short.
@@ -135,6 +143,13 @@ impl Listener for Sockets {
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
         self.listener.local_addr()
+    }
+}
+
+impl Port for Sockets {
+    fn close(mut self) -> impl Stream<Item = (TcpStream, SocketAddr)> + Send {
+        let queued = std::iter::from_fn(|| self.accept().now_or_never());
+        stream::iter(queued.take(QUEUED_MAX).collect::<Vec<_>>())
     }
 }
 

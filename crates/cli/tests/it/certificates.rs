@@ -1,12 +1,14 @@
 //! Certificates for clients beside those of peers, revocation lists, and the minimum version of TLS.
 
 use std::{
+    io::{Read as _, Write as _},
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
 };
 
 use rcgen::{CertificateParams, date_time_ymd};
+use rustix::process::{Pid, Signal, kill_process};
 use testkit::{Authority, NodeProcess, NodeSpec, free_address, wait_until};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -17,7 +19,7 @@ use tokio_rustls::{
     TlsConnector,
     client::TlsStream,
     rustls::{
-        ClientConfig, RootCertStore, SupportedProtocolVersion,
+        ClientConfig, ClientConnection, RootCertStore, StreamOwned, SupportedProtocolVersion,
         crypto::aws_lc_rs,
         pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _},
         version::{TLS12, TLS13},
@@ -54,6 +56,24 @@ async fn start(spec: &NodeSpec, ca: &Authority) -> NodeProcess {
     node
 }
 
+fn config(
+    ca: &Authority,
+    version: &'static SupportedProtocolVersion,
+    identity: Option<&(PathBuf, PathBuf)>,
+) -> Arc<ClientConfig> {
+    let mut roots = RootCertStore::empty();
+    roots.add(CertificateDer::from_pem_slice(&ca.pem()).unwrap()).unwrap();
+    let builder = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()));
+    let builder = builder.with_protocol_versions(&[version]).unwrap().with_root_certificates(roots);
+    Arc::new(match identity {
+        Some((cert, key)) => {
+            let chain = vec![CertificateDer::from_pem_file(cert).unwrap()];
+            builder.with_client_auth_cert(chain, PrivateKeyDer::from_pem_file(key).unwrap()).unwrap()
+        }
+        None => builder.with_no_client_auth(),
+    })
+}
+
 /// Connects to the HTTP port, and returns the connection if the node answers a request on it.
 async fn connect(
     node: &NodeSpec,
@@ -61,19 +81,8 @@ async fn connect(
     version: &'static SupportedProtocolVersion,
     identity: Option<&(PathBuf, PathBuf)>,
 ) -> Option<TlsStream<TcpStream>> {
-    let mut roots = RootCertStore::empty();
-    roots.add(CertificateDer::from_pem_slice(&ca.pem()).unwrap()).unwrap();
-    let builder = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()));
-    let builder = builder.with_protocol_versions(&[version]).unwrap().with_root_certificates(roots);
-    let config = match identity {
-        Some((cert, key)) => {
-            let chain = vec![CertificateDer::from_pem_file(cert).unwrap()];
-            builder.with_client_auth_cert(chain, PrivateKeyDer::from_pem_file(key).unwrap()).unwrap()
-        }
-        None => builder.with_no_client_auth(),
-    };
     let socket = TcpStream::connect(node.http).await.unwrap();
-    let connecting = TlsConnector::from(Arc::new(config)).connect(node.http.ip().into(), socket);
+    let connecting = TlsConnector::from(config(ca, version, identity)).connect(node.http.ip().into(), socket);
     let mut stream = connecting.await.ok()?;
     answers(&mut stream).await.then_some(stream)
 }
@@ -212,4 +221,32 @@ fn revocation_lists_that_could_not_work_are_refused() {
         let error = load(crl).unwrap_err();
         assert!(error.contains(expected), "{error}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_stops_answers_a_proxy_whose_handshake_is_under_way() {
+    let temp = tempfile::tempdir().unwrap();
+    let ca = Authority::new(&temp.path().join("ca")).unwrap();
+    ca.issue(0, DAY).unwrap();
+    let spec =
+        spec(temp.path(), "node-0", vec![], ca.config(0) + "[http]\ntrusted_proxies = ['127.0.0.1']\n");
+    let node = start(&spec, &ca).await;
+
+    // The client's part of the handshake is done, but its last message is not sent yet.
+    let mut socket = std::net::TcpStream::connect(spec.http).unwrap();
+    let mut tls = ClientConnection::new(config(&ca, &TLS13, None), spec.http.ip().into()).unwrap();
+    tls.write_tls(&mut socket).unwrap();
+    while tls.is_handshaking() {
+        assert_ne!(tls.read_tls(&mut socket).unwrap(), 0, "the node has closed the connection");
+        tls.process_new_packets().unwrap();
+    }
+    kill_process(Pid::from_raw(node.pid().cast_signed()).unwrap(), Signal::TERM).unwrap();
+    wait_until("the port to close", TIMEOUT, async || TcpStream::connect(spec.http).await.err())
+        .await
+        .unwrap();
+
+    let (mut stream, mut response) = (StreamOwned::new(tls, socket), [0; 12]);
+    stream.write_all(b"GET /health HTTP/1.1\r\nhost: 127.0.0.1\r\n\r\n").unwrap();
+    stream.read_exact(&mut response).unwrap();
+    assert_eq!(&response, b"HTTP/1.1 200");
 }

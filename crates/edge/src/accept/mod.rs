@@ -15,7 +15,7 @@ mod sending;
 mod tests;
 mod tracked;
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{net::SocketAddr, pin::pin, sync::Arc, time::Duration};
 
 use api::Operation;
 use axum::{
@@ -23,13 +23,14 @@ use axum::{
     body::Body,
     extract::ConnectInfo,
     http::{Extensions, HeaderValue, Version, header},
-    serve::Listener,
 };
+use futures_util::StreamExt as _;
 use hyper::{Request, Response, body::Incoming, service::service_fn};
 use hyper_util::{
     rt::{TokioExecutor, TokioIo, TokioTimer},
     server::conn::auto,
 };
+pub use tls::Port;
 use tls::{ClientCertificate, Remote};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
@@ -134,21 +135,28 @@ impl Socket for quic::Stream {
 /// Serves HTTP until the node stops, then until the requests in flight are answered.
 pub async fn serve<L>(mut listener: L, gate: Arc<Gate>, router: Router, mut stopping: watch::Receiver<bool>)
 where
-    L: Listener<Addr = SocketAddr>,
+    L: Port,
     L::Io: Socket,
 {
     let connections = TaskTracker::new();
+    let stop = stopping.clone();
+    let admit = |(io, from): (L::Io, SocketAddr)| {
+        if let Some(permit) = gate.admit(from.ip()) {
+            connections.spawn(serve_connection(io, from, permit, router.clone(), stop.clone()));
+        }
+    };
     loop {
-        let (io, from) = tokio::select! {
+        let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
             // An error means that the sender was dropped: the node has stopped.
             _ = stopping.wait_for(|stopping| *stopping) => break,
         };
-        let Some(permit) = gate.admit(from.ip()) else { continue };
-        let (router, stopping) = (router.clone(), stopping.clone());
-        connections.spawn(async move { serve_connection(io, from, permit, router, stopping).await });
+        admit(accepted);
     }
-    drop(listener);
+    let mut late = pin!(listener.close().take_until(sleep(PROXY_LINGER)));
+    while let Some(accepted) = late.next().await {
+        admit(accepted);
+    }
     connections.close();
     connections.wait().await;
 }
@@ -174,7 +182,7 @@ async fn serve_connection<Io>(
                 request.extensions_mut().insert(Arc::clone(&permit));
             }
             let (router, in_flight) = (router.clone(), activity.begin());
-            let is_last = is_proxy && request.version() == Version::HTTP_11 && *stopping.borrow();
+            let stopping = (is_proxy && request.version() == Version::HTTP_11).then(|| stopping.clone());
             let stream_permit = is_stream_of_tokens(&request).then(|| Arc::clone(&permit));
             let (requires_tls, certified) = (is_tls && headers::may_require_tls(&request), certified.clone());
             async move {
@@ -191,7 +199,8 @@ async fn serve_connection<Io>(
                 if let Some(permit) = stream_permit.filter(|_| response.status().is_success()) {
                     permit.set_aside();
                 }
-                if is_last {
+                // Also for a request that began before the stop, or the proxy would send the next one too late.
+                if stopping.is_some_and(|stopping| *stopping.borrow()) {
                     response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
                 }
                 Ok::<Response<Sending<Body>>, std::convert::Infallible>(

@@ -1,11 +1,8 @@
 //! What a node serves before it belongs to a cluster: its health, and `POST /v1/cluster/init`.
 
-use std::{
-    net::SocketAddr,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering},
 };
 
 use api::{
@@ -19,11 +16,10 @@ use axum::{
     middleware,
     response::{IntoResponse as _, Response},
     routing::on,
-    serve::Listener,
 };
 use edge::{
     Endpoints, Json,
-    accept::{self, Gate, Socket},
+    accept::{self, Gate, Port, Socket},
     origin::{self, Edge},
 };
 use tokio::sync::watch;
@@ -41,7 +37,7 @@ pub struct Waiting {
 }
 
 /// Serves until this node is told to found the cluster, or `joined` completes.
-pub async fn serve<T, L: Listener<Addr = SocketAddr>>(
+pub async fn serve<T, L: Port>(
     listener: L,
     (edge, gate): (Edge, Arc<Gate>),
     waiting: Arc<Waiting>,
