@@ -41,6 +41,9 @@ impl ApiError {
         let headers = response.headers_mut();
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
         headers.insert(crate::headers::CODE, HeaderValue::from_static(self.code.name));
+        if self.code.status == 401 {
+            headers.insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
+        }
         if let Some(region) = self.lives_in {
             headers.insert(crate::headers::LIVES_IN, HeaderValue::from(region.0));
         }
