@@ -901,8 +901,9 @@ definitions:
     description: >-
       Calls a tool of an MCP server, which either `server` or `queue` names. The output is the result's structured
       content, or else its text. Pictures, audio and binary resources are file objects, and several parts make a list.
-      Text that does not repeat a structured object is added to it as `_text`. Protocol 2026-07-28 is tried first, and
-      then the handshake of earlier revisions.
+      Text that does not repeat structured content is added as `_text` (with more `_` if that is taken), and content
+      that is no object then moves to `result`. Protocol 2026-07-28 is tried first, and then the handshake of earlier
+      revisions.
     type: object
     additionalProperties: false
     required: [tool]
@@ -913,7 +914,7 @@ definitions:
       arguments: {$ref: "#/definitions/expression", description: An object with the arguments; by default an empty one.}
     x-failures:
       tool_error, tool_unknown: The result has `isError`, or the server has no such tool.
-      mcp_error: The server has refused the request. Retried if it reports an internal error.
+      mcp_error: The server has refused the request. Retried if it reports an internal error or a missing header.
       mcp_unavailable: No complete response has arrived. Retried.
       invalid_request: The arguments are no object.
 
