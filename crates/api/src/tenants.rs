@@ -29,7 +29,9 @@ pub const GET: Endpoint<(), (), TenantList> = Endpoint::new(Operation::GetTenant
 
 /// Lists tenants.
 pub const LIST: Endpoint<TenantQuery, (), TenantList> = Endpoint::new(Operation::ListTenants, |doc| {
-    doc.summary("List the tenants that have sessions, quotas, a budget or another status than active");
+    doc.summary(
+        "List the tenants that have credentials, sessions, quotas, a budget or another status than active",
+    );
 });
 
 /// Changes quotas.

@@ -3,7 +3,7 @@
 mod session;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     net::IpAddr,
     sync::{Arc, OnceLock, Weak},
 };
@@ -128,6 +128,16 @@ impl Tokens {
     #[must_use]
     pub fn is_anonymous(&self) -> bool {
         self.0.anybody.is_some()
+    }
+
+    /// The tenants that the credentials of the configuration name.
+    #[must_use]
+    pub fn tenants(&self) -> BTreeSet<String> {
+        let Shared { anybody, tokens, issuers, certificates, .. } = &*self.0;
+        let tokens = tokens.read();
+        let named = anybody.iter().map(|anybody| &anybody.tenant).chain(issuers.tenants());
+        let named = named.chain(certificates.holders.values().map(|(tenant, _)| tenant));
+        named.chain(tokens.values().map(|credential| &credential.principal.tenant)).cloned().collect()
     }
 
     /// Whether a credential of the configuration may stand for a tenant. An issuer may name any.

@@ -117,6 +117,14 @@ impl Issuers {
         self.issuers.is_empty()
     }
 
+    /// The tenants that their settings name.
+    pub(crate) fn tenants(&self) -> impl Iterator<Item = &String> {
+        self.issuers.iter().flat_map(|issuer| match &issuer.rules.tenancy {
+            Tenancy::Fixed(tenant) => std::slice::from_ref(tenant),
+            Tenancy::Claimed { allowed, .. } => allowed.as_slice(),
+        })
+    }
+
     /// Keeps the keys of all issuers up to date. Ends only if there is no issuer.
     pub(crate) async fn follow_keys(&self) {
         futures_util::future::join_all(self.issuers.iter().map(|issuer| issuer.keys.follow())).await;

@@ -252,3 +252,22 @@ async fn a_router_creates_and_revokes_tokens_in_all_regions() {
     assert!(status == 503 && refusal["detail"].as_str().unwrap().contains("region us"), "{refusal}");
     until_known(&eu, &regional, false).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_caller_learns_which_tokens_it_may_create_and_new_tenants_are_listed() {
+    let node = Fixture::with_env(CONFIG, &[("ADMIN".to_owned(), ADMIN.to_owned())]).await;
+    let expires_at = "2999-01-01T00:00:00.000000Z";
+    let request =
+        json!({"name": "ann", "tenant": "shop", "roles": ["tenant-admin"], "expires_at": expires_at});
+    let (ann, _) = create(&node.node, ADMIN, request).await;
+    let (_, status) = send(&node.node, &ann, "GET /v1/status", Value::Null).await;
+    let roles = ["approver", "developer", "legacy", "operator", "tenant-admin", "viewer", "worker"];
+    assert_eq!(status["grantable_roles"], json!(roles));
+    create(&node.node, &ann, json!({"name": "all", "roles": roles, "expires_at": status["expires_at"]}))
+        .await;
+
+    let (_, list) = send(&node.node, ADMIN, "GET /v1/tenants", Value::Null).await;
+    let names: Vec<&Value> =
+        list["tenants"].as_array().unwrap().iter().map(|state| &state["tenant"]).collect();
+    assert_eq!(names, ["ops", "shop"]);
+}

@@ -1,6 +1,6 @@
 //! Routes of the quotas and the status of tenants.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use api::{
     ApiError, Done,
@@ -18,7 +18,7 @@ pub(super) async fn get(
     State(gateway): State<Arc<Gateway>>,
     Tenant(tenant): Tenant,
 ) -> Result<Json<TenantList>, ApiError> {
-    Ok(Json(gateway.quotas.list(Some(&tenant), &Paging::default()).await?))
+    Ok(Json(gateway.quotas.list(Some(&tenant), BTreeSet::new(), &Paging::default()).await?))
 }
 
 /// Any tenant, or all.
@@ -27,7 +27,13 @@ pub(super) async fn list(
     query: Result<Query<TenantQuery>, QueryRejection>,
 ) -> Result<Json<TenantList>, ApiError> {
     let Query(TenantQuery { tenant, limit, cursor }) = query?;
-    Ok(Json(gateway.quotas.list(tenant.as_deref(), &Paging { limit, cursor }).await?))
+    let mut named = gateway.tokens.tenants();
+    if tenant.is_none() {
+        let (stored, now) = (gateway.token_store.rows.list(None).await?, gateway.node.clock().wall());
+        named
+            .extend(stored.into_iter().filter(|row| row.ended_at(now).is_none()).map(|row| row.token.tenant));
+    }
+    Ok(Json(gateway.quotas.list(tenant.as_deref(), named, &Paging { limit, cursor }).await?))
 }
 
 /// Changes some quotas of a tenant.

@@ -62,9 +62,7 @@ fn check_rights(roles: &Roles, caller: &Principal, token: &Token) -> Result<(), 
         |field: &str, error: ApiError| ApiError { detail: format!("{field}: {}", error.detail), ..error };
     caller.require_grant(&roles.grant(&token.roles)).map_err(|error| about("roles", error))?;
     // Approvals ask for subjects and for the names of roles, so these give more than their rights show.
-    let built_in = Roles::default();
-    let has_foreign_role =
-        token.roles.iter().any(|role| built_in.check(role).is_err() && !caller.roles.contains(role));
+    let has_foreign_role = token.roles.iter().any(|role| is_foreign(caller, role));
     let reserved = [
         ("tenant", token.tenant != caller.tenant),
         ("subject", *token.subject != *caller.subject),
@@ -74,6 +72,29 @@ fn check_rights(roles: &Roles, caller: &Principal, token: &Token) -> Result<(), 
         Some((field, _)) => caller.require(Right::TenantsWrite).map_err(|error| about(field, error)),
         None => Ok(()),
     }
+}
+
+/// Whether it is a role of the configuration that the caller lacks.
+fn is_foreign(caller: &Principal, role: &String) -> bool {
+    Roles::default().check(role).is_err() && !caller.roles.contains(role)
+}
+
+/// The roles that [`create`] accepts from a caller.
+pub(super) fn grantable_roles(gateway: &Gateway, caller: &Principal) -> Vec<String> {
+    if gateway.tokens.is_anonymous() || !caller.has(Right::TokensWrite) {
+        return Vec::new();
+    }
+    let may_grant = |role: &String| {
+        caller.require_grant(&gateway.roles.grant(std::slice::from_ref(role))).is_ok()
+            && (caller.has(Right::TenantsWrite) || !is_foreign(caller, role))
+    };
+    gateway.roles.names().map(str::to_owned).filter(may_grant).collect()
+}
+
+/// When the caller's token expires, if it is a stored one, as far as this node knows.
+pub(super) fn expiry(gateway: &Gateway, caller: &Principal) -> Option<Timestamp> {
+    let rows = &gateway.token_store.rows;
+    rows.find(&rows.digest_of(caller.credential.parse().ok()?)?)?.expires_at
 }
 
 /// A stored token must not prolong itself through another one.

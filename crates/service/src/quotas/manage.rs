@@ -30,18 +30,25 @@ use crate::{budgets::Tenants, errors, world};
 const MEASURED_TENANTS_MAX: usize = 200;
 
 impl Quotas {
-    /// One tenant or all that are known, with everything that was acknowledged before.
+    /// One tenant or all that are known, with everything that was acknowledged before. `named` are tenants that are
+    /// listed even if nothing is stored of them.
     ///
     /// # Errors
     ///
     /// A shard cannot be read.
-    pub async fn list(&self, only: Option<&str>, paging: &Paging) -> Result<TenantList> {
+    pub async fn list(
+        &self,
+        only: Option<&str>,
+        named: BTreeSet<String>,
+        paging: &Paging,
+    ) -> Result<TenantList> {
         let groups = self.shards.read_all().await?;
         let workers = self.connected_workers().await;
         self.look_for_rows();
         let views: Vec<View<'_>> = groups.iter().map(|group| group.view()).collect();
         let mut names = self.budgets.names(&views, only.map_or(Tenants::All, Tenants::One))?;
         if only.is_none() {
+            names.extend(named);
             names.extend(views.iter().flat_map(known_tenants));
             names.extend(views.iter().flat_map(untallied_tenants));
             names.extend(workers.iter().map(|worker| worker.tenant.clone()));
