@@ -2,6 +2,7 @@
 
 import { EventSourceParserStream } from 'eventsource-parser/stream';
 import type { CallerStatus, WorkflowList } from './api.generated';
+import { plain } from './format';
 import { parse, stringify } from './json';
 
 export type Parameters = Record<string, string | number | boolean | string[] | null | undefined>;
@@ -76,7 +77,8 @@ async function request(url: string, init: RequestInit = {}): Promise<Response> {
   throughRouter ||= problem.code === 'region_unavailable';
   if (response.status === 401) dispatchEvent(new Event('unauthenticated'));
   const message = problem.detail ?? problem.title ?? `the node returned ${response.status}`;
-  throw new ApiError(message, response.status, problem.code);
+  // A position in a body that this page has written means nothing to its user.
+  throw new ApiError(plain(message.replace(/ at line \d+ column \d+$/, '')), response.status, problem.code);
 }
 
 // At a router, `region` says which one is asked.

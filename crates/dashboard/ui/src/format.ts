@@ -67,3 +67,11 @@ export function time(at: string | number): string {
 export function took(from: string, until: string | null): number {
   return Math.max(0, (until ? Date.parse(until) : Date.now()) - Date.parse(from));
 }
+
+// A message of a node, with its amounts in dollars, and its durations and times as people read them.
+export function plain(message: string): string {
+  return message
+    .replace(/\b(\d+) millionths of a US dollar/g, (_, micros) => usd(Number(micros)))
+    .replace(/\b(\d+) milliseconds/g, (_, duration) => ms(Number(duration)))
+    .replace(/\b\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d+)?Z/g, (at) => time(at));
+}

@@ -18,6 +18,14 @@ export function Refusal({ text }: { text?: string }): JSX.Element | null {
   );
 }
 
+// The node begins a refusal with its own name of the field, which the user knows by its label.
+function withLabel(message: string, form: HTMLFormElement | null): string {
+  return message.replace(/^[\w.]+(?=: )/, (name) => {
+    const fields = [name, name.slice(name.indexOf('.') + 1)].map((known) => form?.elements.namedItem(known));
+    return (fields.find(Boolean) as HTMLInputElement | undefined)?.labels?.[0]?.textContent ?? name;
+  });
+}
+
 type FormProps = Children & {
   submit: string;
   // `edited` has only the entries that differ from those with which the form was opened. Returns what was done.
@@ -47,7 +55,7 @@ export function Form(props: FormProps & { onClose?: () => void }): JSX.Element {
   return (
     <form ref={form} class="stack" onSubmit={submitted}>
       {children}
-      <Refusal text={error} />
+      <Refusal text={error && withLabel(error, form.current)} />
       <div class="row">
         <button type="submit" class={danger ? 'danger' : 'primary'} aria-disabled={isBusy}>
           {submit}

@@ -17,6 +17,8 @@ type FieldProps = {
   required?: boolean;
   type?: 'text' | 'password' | 'number' | 'datetime-local' | 'search';
   step?: number | 'any';
+  min?: number;
+  max?: number;
   // With `rows` it is a text area, and with `options` a choice.
   rows?: number;
   options?: [value: string, text: string][];
@@ -32,6 +34,7 @@ export function Field({
   code,
   type = 'text',
   step,
+  min = step ? 0 : undefined,
   ...rest
 }: FieldProps): JSX.Element {
   const id = useId();
@@ -61,7 +64,7 @@ export function Field({
         (rows ? (
           <textarea {...common} rows={rows} />
         ) : (
-          <input {...common} type={type as 'text'} step={step} min={step && 0} />
+          <input {...common} type={type as 'text'} step={step} min={min} />
         ))}
       {hint && <small id={`${id}-hint`}>{hint}</small>}
     </div>

@@ -1,19 +1,17 @@
-// Tenants with their quotas, and their tokens.
+// Tenants with their quotas.
 
 import type { JSX } from 'preact';
-import { useState } from 'preact/hooks';
-import { get, may, path, post, send, whoAmI, withQuery } from '../api';
+import { get, may, path, post, whoAmI, withQuery } from '../api';
 import type * as Api from '../api.generated';
 import { Act, Ask } from '../components/actions';
-import { type Entries, Field } from '../components/forms';
-import { Head, Meter, Missing, Panel, State, Time } from '../components/layout';
+import { type Entries, Field, Search } from '../components/forms';
+import { Empty, Head, Meter, Missing, Pager, Panel, State, Time } from '../components/layout';
 import { Await } from '../components/loaded';
-import { regionColumn, Table } from '../components/table';
-import { count, usd } from '../format';
+import { count, usd, words } from '../format';
 import { useLoad } from '../load';
+import type { PageProps } from '../location';
 
-const DAY_MS = 86_400_000;
-const EXPIRY_MAX = Date.UTC(10_000, 0) - 1;
+const PAGE_SIZE = 50;
 const QUOTAS: Record<string, string> = {
   sessions: 'Open sessions',
   starts_per_minute: 'Starts per minute',
@@ -24,195 +22,150 @@ const QUOTAS: Record<string, string> = {
   cost_microusd: 'US dollars per month',
 };
 
+const titleOf = (quota: string) => QUOTAS[quota] ?? words(quota);
 const scaleOf = (quota: string) => (quota === 'cost_microusd' ? 1e6 : 1);
 const amount = (quota: string, value: number | null) => (quota === 'cost_microusd' ? usd(value) : count(value));
+const limitIn = (quotas: Api.QuotaUse[], name: string) => quotas.find(({ quota }) => quota === name)?.limit ?? null;
 
-function TenantActions({ tenant, status, quotas }: Api.TenantState): JSX.Element {
-  const url = path`/v1/tenants/${tenant}`;
-  // Only what was changed is sent, so that the tenant keeps following the defaults in the rest.
-  const set = (_: Entries, edited: Entries) => {
-    const changes = Object.entries(edited).map(([quota, text]) => [
-      quota,
-      text ? Math.round(Number(text) * scaleOf(quota)) : null,
-    ]);
-    return changes.length > 0 ? post(`${url}/quotas`, { quotas: Object.fromEntries(changes) }) : Promise.resolve();
+function SetQuotas({ tenant, quotas, region }: Api.TenantState): JSX.Element {
+  // The limits that the user knows of: those in the form, and after a conflict the ones that it has named.
+  let known = quotas;
+  const refuseIfChanged = async (names: string[]) => {
+    if (!may('tenants.read')) return;
+    const { tenants } = await get<Api.TenantList>(withQuery('/v1/tenants', { tenant }));
+    const present = tenants.find((state) => state.region === region)?.quotas ?? known;
+    const changed = names.filter((name) => limitIn(present, name) !== limitIn(known, name));
+    if (changed.length === 0) return;
+    known = known.map((use) => (changed.includes(use.quota) ? { ...use, limit: limitIn(present, use.quota) } : use));
+    const told = changed.map((name) => {
+      const limit = limitIn(present, name);
+      return `"${titleOf(name)}" to ${limit === null ? 'no limit' : amount(name, limit)}`;
+    });
+    throw new Error(
+      `Nothing was set: somebody has changed ${told.join(' and ')} meanwhile. Send again to replace that.`,
+    );
+  };
+  // Only what was edited is sent, so that other changes hold, and the rest keeps following the defaults.
+  const set = async (_: Entries, edited: Entries) => {
+    const names = Object.keys(edited);
+    if (names.length === 0) return `The quotas of ${tenant} are unchanged.`;
+    await refuseIfChanged(names);
+    const limits = names.map((name) => [name, edited[name] ? Math.round(Number(edited[name]) * scaleOf(name)) : null]);
+    await post(path`/v1/tenants/${tenant}/quotas`, { quotas: Object.fromEntries(limits) });
+    return `Set the quotas of ${tenant}.`;
   };
   return (
-    <div class="row">
-      <Ask label="Set quotas" title={`Quotas of ${tenant}`} onSubmit={set}>
-        <p class="quiet">An empty field leaves the limit to the default of the cluster.</p>
-        <div class="fields">
-          {quotas.map(({ quota, limit }) => (
-            <Field
-              key={quota}
-              label={QUOTAS[quota] ?? quota}
-              name={quota}
-              type="number"
-              step={scaleOf(quota) > 1 ? 'any' : 1}
-              value={limit && limit / scaleOf(quota)}
-            />
-          ))}
-        </div>
-      </Ask>
-      {status === 'active' && (
-        <Ask danger label="Suspend" title={`Suspend ${tenant}`} onSubmit={() => post(`${url}/suspend`)}>
-          <p>Its requests are refused until it is resumed.</p>
+    <Ask label="Set quotas" title={`Quotas of ${tenant}`} onSubmit={set}>
+      <p class="quiet">An empty field leaves the limit to the default of the cluster.</p>
+      <div class="fields">
+        {quotas.map(({ quota, limit }) => (
+          <Field
+            key={quota}
+            label={titleOf(quota)}
+            name={quota}
+            type="number"
+            step={scaleOf(quota) > 1 ? 'any' : 1}
+            min={1 / scaleOf(quota)}
+            max={Math.floor(Number.MAX_SAFE_INTEGER / scaleOf(quota))}
+            value={limit && limit / scaleOf(quota)}
+          />
+        ))}
+      </div>
+    </Ask>
+  );
+}
+
+function TenantActions(state: Api.TenantState): JSX.Element {
+  const { tenant, status } = state;
+  const url = path`/v1/tenants/${tenant}`;
+  return (
+    <>
+      {['active', 'suspended'].includes(status) && <SetQuotas {...state} />}
+      {status === 'active' && tenant !== whoAmI()?.tenant && (
+        <Ask
+          danger
+          label="Suspend"
+          title={`Suspend ${tenant}`}
+          onSubmit={() => post(`${url}/suspend`).then(() => `Suspended ${tenant}.`)}
+        >
+          <p>Until it is resumed, it starts nothing, and its schedules skip their slots. Sessions under way go on.</p>
         </Ask>
       )}
-      {status === 'suspended' && <Act action={() => post(`${url}/resume`)}>Resume</Act>}
-    </div>
+      {status === 'suspended' && (
+        <Act subject={`Resume ${tenant}`} action={() => post(`${url}/resume`).then(() => `Resumed ${tenant}.`)}>
+          Resume
+        </Act>
+      )}
+    </>
   );
 }
 
 function Use({ quota, used, limit }: Api.QuotaUse): JSX.Element {
-  const share = limit === null ? 0 : limit === 0 ? 1 : (used ?? 0) / limit;
+  const share = used !== null && limit !== null && used / (limit || 1);
   return (
     <div class="stack tight">
-      <span class="label">{QUOTAS[quota] ?? quota}</span>
+      <span class="label">{titleOf(quota)}</span>
       <span>
         {used !== null && <strong>{amount(quota, used)} </strong>}
         <span class="quiet">
           {limit === null ? '(no limit)' : `${used === null ? 'at most' : 'of'} ${amount(quota, limit)}`}
         </span>
       </span>
-      {limit !== null && <Meter share={share} tone={share >= 1 ? 'bad' : share >= 0.8 ? 'wait' : 'busy'} />}
+      {share !== false && <Meter share={share} tone={share >= 1 ? 'bad' : share >= 0.8 ? 'wait' : 'busy'} />}
     </div>
   );
 }
 
-export function Tenants(): JSX.Element {
-  const loaded = useLoad(['tenants'], (signal) =>
-    get<Api.TenantList>(may('tenants.read') ? '/v1/tenants' : '/v1/tenant', signal),
+function Tenant(state: Api.TenantState): JSX.Element {
+  const { tenant, region, status, since, quotas } = state;
+  return (
+    <Panel
+      title={region ? `${tenant} in ${region}` : tenant}
+      aside={
+        <div class="row">
+          <State name={status} />
+          {since && (
+            <span class="quiet">
+              since <Time at={since} />
+            </span>
+          )}
+          {may('tenants.write') && <TenantActions {...state} />}
+        </div>
+      }
+    >
+      <div class="quotas">
+        {quotas.map((use) => (
+          <Use key={use.quota} {...use} />
+        ))}
+      </div>
+    </Panel>
   );
+}
+
+export function Tenants({ query }: PageProps): JSX.Element {
+  const [tenant, cursor] = [query.get('tenant'), query.get('cursor')];
+  const url = may('tenants.read') ? withQuery('/v1/tenants', { tenant, cursor, limit: PAGE_SIZE }) : '/v1/tenant';
+  const loaded = useLoad(['tenants', url], (signal) => get<Api.TenantList>(url, signal));
   return (
     <>
       <Head title="Tenants" about="What each uses of its quotas." />
+      {may('tenants.read') && (
+        <Search query={query} submit="Show">
+          <Field label="Tenant" name="tenant" value={tenant} placeholder="all" />
+        </Search>
+      )}
       <Await loaded={loaded}>
         {(list) => (
           <>
             <Missing what="tenants" from={[list]} />
-            {list.tenants.map((tenant) => {
-              const title = tenant.region ? `${tenant.tenant} in ${tenant.region}` : tenant.tenant;
-              return (
-                <Panel
-                  key={title}
-                  title={title}
-                  aside={
-                    <div class="row">
-                      <State name={tenant.status} />
-                      {may('tenants.write') && <TenantActions {...tenant} />}
-                    </div>
-                  }
-                >
-                  <div class="quotas">
-                    {tenant.quotas.map((use) => (
-                      <Use key={use.quota} {...use} />
-                    ))}
-                  </div>
-                </Panel>
-              );
-            })}
+            {list.tenants.map((state) => (
+              <Tenant key={`${state.tenant} ${state.region}`} {...state} />
+            ))}
+            {list.tenants.length === 0 && (
+              <Empty>{cursor ? 'No further tenants.' : 'No tenant has a token or has run a session yet.'}</Empty>
+            )}
+            <Pager query={query} next={list.next_cursor} />
           </>
-        )}
-      </Await>
-    </>
-  );
-}
-
-function stateOf({ revoked_at: revoked, expires_at: expires }: Api.TokenSummary): string {
-  return revoked ? 'revoked' : expires && Date.parse(expires) < Date.now() ? 'expired' : 'active';
-}
-
-export function Tokens(): JSX.Element {
-  const url = withQuery('/v1/tokens', { all_tenants: may('tenants.read') });
-  const loaded = useLoad(['tokens', url], (signal) => get<Api.TokenList>(url, signal));
-  const [created, setCreated] = useState<Api.CreatedToken>();
-  const create = async ({ name, roles = '', tenant, subject, days }: Entries) => {
-    const expiry = Date.now() + Number(days) * DAY_MS;
-    if (expiry > EXPIRY_MAX) throw new Error(`${days} days end after the year 9999. Leave the field empty for ever.`);
-    const expires_at = days ? new Date(expiry).toISOString() : null;
-    const body = {
-      name,
-      roles: roles.split(/[\s,]+/).filter(Boolean),
-      tenant: tenant || null,
-      subject: subject || null,
-      expires_at,
-    };
-    setCreated(await post('/v1/tokens', body));
-  };
-  const revoke = (token: Api.TokenSummary) =>
-    stateOf(token) === 'active' && (
-      <Ask
-        danger
-        label="Revoke"
-        title={`Revoke ${token.name}`}
-        onSubmit={() => send('DELETE', path`/v1/tokens/${token.id}`)}
-      >
-        <p>Whoever uses it is refused from now on.</p>
-      </Ask>
-    );
-  return (
-    <>
-      <Head title="Tokens" about="Those in the configuration of the nodes are not listed.">
-        {may('tokens.write') && (
-          <Ask label="Create a token" title="Create a token" submit="Create" onSubmit={create}>
-            <Field label="Name" name="name" required />
-            <Field
-              label="Roles"
-              name="roles"
-              value="viewer"
-              hint="separated by commas, such as developer, approver"
-              required
-            />
-            {may('tenants.write') && <Field label="Tenant" name="tenant" value={whoAmI()?.tenant} />}
-            <Field label="Subject" name="subject" hint="who acts with it · optional" />
-            <Field label="Valid for days" name="days" type="number" step={1} value={90} hint="empty for ever" />
-          </Ask>
-        )}
-      </Head>
-      {created && (
-        <Panel
-          title={`The secret of ${created.token.name}`}
-          aside={
-            <button type="button" onClick={() => setCreated(undefined)}>
-              Hide
-            </button>
-          }
-        >
-          <p>Copy it now: it is not stored.</p>
-          <pre class="secret">{created.secret}</pre>
-        </Panel>
-      )}
-      <Await loaded={loaded}>
-        {(list) => (
-          <div class="panel">
-            <Missing what="tokens" from={[list]} />
-            <Table
-              rows={list.tokens}
-              keyOf={({ id, region }) => `${id} ${region}`}
-              empty="No token has been created."
-              columns={[
-                [
-                  'Token',
-                  (of) => (
-                    <>
-                      <strong>{of.name}</strong>
-                      <small>
-                        {of.subject} · {of.tenant}
-                      </small>
-                    </>
-                  ),
-                  'text',
-                ],
-                regionColumn(list.tokens),
-                ['Roles', (of) => of.roles.join(', '), 'text'],
-                ['State', (of) => <State name={stateOf(of)} />],
-                ['Last used', (of) => of.used_on],
-                ['Expires', (of) => <Time at={of.expires_at} />],
-                may('tokens.write') && ['Actions', revoke, 'actions'],
-              ]}
-            />
-          </div>
         )}
       </Await>
     </>
