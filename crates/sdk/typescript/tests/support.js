@@ -75,15 +75,15 @@ async function isReady(http) {
   return ready.every((response) => response?.ok);
 }
 
-/** Runs a worker for the queue `payments`. Returns a function that stops it. */
+/** Runs a worker for the queue `payments`. Once its nodes are gone, only `abort` ends it for certain. */
 export function serve(urls, handler, options = {}) {
   const worker = new Worker(urls, { log: () => {}, ...options }).task("payments", handler);
   const running = worker.run({ handleSignals: false });
-  const stop = async () => {
-    worker.stop();
+  const end = async (how) => {
+    worker.stop(how);
     await running;
   };
-  return { worker, stop };
+  return { worker, stop: () => end(), abort: () => end({ abort: true }) };
 }
 
 export const limited = () => ({ signal: AbortSignal.timeout(LIMIT_MS) });

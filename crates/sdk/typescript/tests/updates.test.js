@@ -155,7 +155,7 @@ test("a key has one reply through the loss of its worker", async (t) => {
   assert.deepEqual([await session.update("say", "hello"), await session.published()], ["hello", { status: "asking" }]);
   await assert.rejects(session.update("say", "refund", { key: "first", timeout: 1 }), { name: "TimeoutError" });
   await stop();
-  t.after(serve(urls, desk).stop);
+  t.after(serve(urls, desk).abort);
   assert.deepEqual([await session.update("say", "cancel that"), await first], [true, "no longer wanted"]);
   await assert.rejects(session.update("say", "rude"), errors.UpdateRefused);
   for (const _ of [1, 2]) await session.signal("unread", 1, { key: "once" });
