@@ -43,9 +43,8 @@ pub(super) async fn fail_over(
 ) -> Result<Response, ApiError> {
     let region = of.topology.find(&name).ok_or_else(|| ApiError::not_found(format!("region {name:?}")))?;
     let (mut request, to): (Promote, _) = (parse(body)?, query?.0.to);
-    if to.is_some() || request.force {
-        refresh(&of, region).await;
-    }
+    // Standbys can be compared only by answers of the same moment.
+    refresh(&of, region).await;
     let is_away = |owner: &usize| region.location(*owner).is_some_and(|location| location != name);
     let node = if let Some(to) = &to {
         check_location(&of, to).map_err(|unknown| conflict(unknown.detail))?;

@@ -1,6 +1,7 @@
 //! What a router knows about the regions: which nodes take requests, and how near they are.
 
 use std::{
+    cmp::Reverse,
     sync::atomic::{AtomicUsize, Ordering},
     time::Duration,
 };
@@ -197,12 +198,15 @@ impl Region {
     }
 
     /// A node that could take the sessions over: of the standby that has most, among those in a suitable location.
+    /// Of several that have as much, the one in the sessions' own region is chosen, or else the nearest.
     pub(super) fn standby(&self, is_suitable: impl Fn(Option<&str>) -> bool) -> Option<usize> {
         let nodes = self.nodes.borrow();
         let standbys = (0..nodes.len()).filter(|number| nodes[*number].is_standby);
         let standbys = standbys.filter(|number| is_suitable(nodes[*number].location.as_deref()));
-        let copies = standbys.filter_map(|number| Some((nodes[number].position?, number)));
-        copies.max().map(|(_, number)| number)
+        standbys.filter(|number| nodes[*number].position.is_some()).max_by_key(|number| {
+            let node = &nodes[*number];
+            (node.position, node.location.as_ref() == Some(&self.name), Reverse(node.round_trip))
+        })
     }
 
     /// The nodes of standbys that are nearer than every node that takes requests, the nearest first.
@@ -371,6 +375,26 @@ mod tests {
         assert_eq!(region.standby(|_| true), Some(0));
         region.update(1, Node { location: Some("us".into()), ..standby(Some(7)) });
         assert_eq!(region.standby(|location| location == Some("us")), Some(1));
+    }
+
+    #[test]
+    fn of_equal_standbys_the_own_region_takes_over_or_else_the_nearest() {
+        let chosen = |standbys: [(&str, u64, u64); 2]| {
+            let region = region();
+            for (number, (location, position, ms)) in standbys.into_iter().enumerate() {
+                let (location, position) = (Some(location.to_owned()), Some(position));
+                let round_trip = Duration::from_millis(ms);
+                region.update(
+                    number,
+                    Node { is_standby: true, location, position, round_trip, ..Node::default() },
+                );
+            }
+            region.standby(|_| true)
+        };
+        assert_eq!(chosen([("eu", 7, 90), ("ap", 7, 1)]), Some(0));
+        assert_eq!(chosen([("us", 7, 1), ("ap", 7, 90)]), Some(0));
+        assert_eq!(chosen([("us", 7, 90), ("ap", 7, 1)]), Some(1));
+        assert_eq!(chosen([("eu", 7, 1), ("ap", 8, 90)]), Some(1));
     }
 
     #[test]
