@@ -1,5 +1,7 @@
 //! The operations that only routers have: the state of all regions, and moves of their sessions.
 
+use std::collections::BTreeMap;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use sla::report::Outcome;
@@ -53,6 +55,12 @@ pub struct RegionList {
     pub home: Option<String>,
     /// The witness, if the router knows its nodes. Its state is `owner` while it can decide.
     pub witness: Option<CopyStatus>,
+    /// How many voters of the witness are ready, by the region of their machine. Empty without a world.
+    #[serde(default)]
+    pub witness_voters: BTreeMap<String, usize>,
+    /// The regions without which the witness would have no majority now.
+    #[serde(default)]
+    pub witness_needs: Vec<String>,
     /// The machines whose `world.toml` differs from that of the router.
     #[serde(default)]
     pub differing_machines: Vec<String>,
@@ -91,6 +99,11 @@ pub struct RegionStatus {
     /// Whether idempotency keys can select the region.
     #[serde(default)]
     pub takes_keys: bool,
+    /// Number of clusters that are meant to hold the sessions; null while none that answers says so.
+    pub clusters: Option<usize>,
+    /// Whether the owner has gone on without its standbys, so that none takes over by itself.
+    #[serde(default)]
+    pub alone: bool,
     /// Every cluster that holds the sessions, the owner first.
     #[serde(default)]
     pub copies: Vec<CopyStatus>,
@@ -124,13 +137,20 @@ pub struct CopyStatus {
     pub releases: Vec<String>,
     /// Whether one of them keeps changes that the cluster had acknowledged and the next owner never received.
     pub has_orphans: bool,
+    /// Whether one of them has a witness, and cannot use it.
+    #[serde(default)]
+    pub witness_unreachable: bool,
+    /// Whether the router reaches one of them only through another router.
+    #[serde(default)]
+    pub detour: bool,
 }
 
 /// Chooses the new owner of a region's sessions.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct FailOverQuery {
-    /// The `partner.location` of the new owner. By default, the standby that is least behind takes over.
+    /// The `partner.location` of the new owner. By default, the standby that is least behind takes over: among equals,
+    /// the one in the sessions' own region, or else the nearest.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub to: Option<String>,
 }

@@ -1,6 +1,6 @@
 //! Counts the voters of a cluster that work, and tells whether they would keep a majority after the next loss.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use api::health::Activity;
 
@@ -64,12 +64,26 @@ impl<'a> Votes<'a> {
         self.outsiders.iter().map(|activity| not_a_member(cluster, Some(activity))).collect()
     }
 
+    /// How many voters work in each region. Leaves out those that do not name their machine.
+    pub(crate) fn by_region(&self) -> BTreeMap<String, usize> {
+        let mut votes = BTreeMap::new();
+        for region in self.working.iter().filter_map(|voter| region_of(voter)) {
+            *votes.entry(region.to_owned()).or_default() += 1;
+        }
+        votes
+    }
+
+    /// Those of these regions without whose voters there would be no majority.
+    pub(crate) fn needed<'r>(&self, regions: &[&'r str]) -> Vec<&'r str> {
+        let votes = self.by_region();
+        let is_needed =
+            |region: &&str| votes.get(*region).is_some_and(|lost| !self.has_majority_without(*lost));
+        regions.iter().copied().filter(is_needed).collect()
+    }
+
     /// Why the witness would not survive the loss of one of these regions.
     pub(crate) fn dependence_on(&self, regions: &[&str]) -> Option<String> {
-        let votes_of =
-            |region: &str| self.working.iter().filter(|voter| region_of(voter) == Some(region)).count();
-        let is_needed = |region: &&str| votes_of(region) > 0 && !self.has_majority_without(votes_of(region));
-        let needed: Vec<&str> = regions.iter().copied().filter(is_needed).collect();
+        let needed = self.needed(regions);
         let (working, voters) = (self.working.len(), self.voters);
         let remedy = match working < voters {
             true => "start the hosts that are down, or take them out of the world's file",

@@ -53,18 +53,21 @@ pub(crate) fn list(topology: &Topology, witness: Option<&Region>, world: Option<
             Vec::from_iter(outdated).join(", ")
         ));
     }
-    let witness = witness.map(|witness| {
-        let nodes = witness.nodes();
-        let names: Vec<&str> = topology.regions.iter().map(|region| region.name.as_str()).collect();
-        problems.extend(witness_problems(&nodes, &names));
-        copy_status(&nodes.iter().collect::<Vec<_>>(), None, &[])
-    });
+    let names: Vec<&str> = topology.regions.iter().map(|region| region.name.as_str()).collect();
+    let witness_nodes = witness.map(Region::nodes).unwrap_or_default();
+    let voters: Vec<&Node> = witness_nodes.iter().collect();
+    let votes = Votes::count(&voters);
+    if witness.is_some() {
+        problems.extend(witness_problems(&witness_nodes, &names));
+    }
     RegionList {
         here: topology.here.name.clone(),
         regions,
         latency: None,
         home: Some(topology.scope(&[]).home().name.clone()),
-        witness,
+        witness: witness.map(|_| copy_status(&voters, None, &[])),
+        witness_voters: votes.by_region(),
+        witness_needs: votes.needed(&names).into_iter().map(str::to_owned).collect(),
         differing_machines,
         problems,
     }
@@ -90,6 +93,8 @@ fn region_status(region: &Region, takes_keys: bool) -> RegionStatus {
         packet_loss_percent: loss.reduce(f64::max),
         round_trip_ms: region.round_trip().map(|took| (took.as_secs_f64() * 1e5).round() / 100.0),
         takes_keys,
+        clusters: answers().filter_map(|activity| activity.clusters).max(),
+        alone: acting(&nodes).filter_map(|number| nodes[number].current()).any(|activity| activity.alone),
         copies,
     }
 }
@@ -148,6 +153,8 @@ fn copy_status(nodes: &[&Node], latest_epoch: Option<u64>, drained: &[String]) -
         answering: states.len(),
         releases: releases.collect::<BTreeSet<_>>().into_iter().collect(),
         has_orphans: known().any(|activity| activity.has_orphans),
+        witness_unreachable: answers().any(|activity| activity.witness_unreachable),
+        detour: nodes.iter().any(|node| node.detour.is_some()),
     }
 }
 
@@ -188,10 +195,10 @@ fn region_problems(status: &RegionStatus, nodes: &[Node]) -> Vec<String> {
             _ => format!("only {following} of the {expected} standbys of region {name} follows it"),
         });
     }
-    if nodes.iter().filter_map(Node::current).any(|activity| activity.witness_unreachable) {
+    if status.copies.iter().any(|copy| copy.witness_unreachable) {
         problems.push(format!("a cluster of region {name} cannot use its witness"));
     }
-    if owners().any(|activity| activity.alone) {
+    if status.alone {
         problems.push(format!(
             "the owner of region {name} goes on without a standby, so its loss would lose acknowledged changes: bring \
              a standby back"
@@ -304,6 +311,29 @@ mod tests {
         let copy = &status.copies[1];
         assert_eq!((&copy.state, copy.location.as_deref()), (&CopyState::UNREACHABLE, Some("us")));
         assert_eq!((copy.silent_ms, status.standby_behind_ms), (Some(60_000), Some(60_005)));
+    }
+
+    #[test]
+    fn the_list_has_what_decides_about_a_takeover() {
+        let alone = node(1, json!({"location": "eu", "clusters": 2, "alone": true}));
+        let apart = node(
+            1,
+            json!({"role": "standby", "state": "following", "location": "us", "witness_unreachable": true}),
+        );
+        let topology = topology(vec![vec![alone, Node { detour: Some(0), ..apart }], vec![owner()]]);
+        let voter = |machine: &str| node(1, json!({"machine": machine, "voters": 3}));
+        let witness = crate::fixture::topology(vec![vec![
+            voter("r1-1"),
+            voter("witness-1"),
+            Node::silent(String::new()),
+        ]]);
+        let found = list(&topology, Some(&*witness.here), None);
+        let regions: Vec<_> = found.regions.iter().map(|region| (region.clusters, region.alone)).collect();
+        assert_eq!(regions, [(Some(2), true), (Some(3), false)]);
+        let copies = found.regions[0].copies.iter().map(|copy| (copy.witness_unreachable, copy.detour));
+        assert_eq!(copies.collect::<Vec<_>>(), [(false, false), (true, true)]);
+        assert_eq!(json!(found.witness_voters), json!({"r1": 1, "witness": 1}));
+        assert_eq!(found.witness_needs, ["r1"]);
     }
 
     #[test]
