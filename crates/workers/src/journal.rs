@@ -2,7 +2,7 @@
 //!
 //! It is read from its end, so the cost of a page does not depend on how long the chain is.
 
-use ids::{Digest, Seq, SessionId};
+use ids::{Digest, Seq, SessionId, StepId};
 use machine::{EventData, FailureClass, Key, Part, Read, Row, SavedResult, Value, limits};
 use offload::offload;
 use prost::Message as _;
@@ -60,8 +60,8 @@ pub struct Link {
 #[derive(Debug)]
 enum Stored {
     Output(Value),
-    /// The first result of a turn, and its history.
-    Opening(Value, Box<Pin>),
+    /// The first result of a turn, its history, and its task.
+    Opening(Value, Box<Pin>, StepId),
     /// With the data of the failure.
     Failure(api::TaskFailure, Option<Value>),
     /// The other fields of a person's decision as a JSON object, its value, and what was shown if that is another.
@@ -84,8 +84,8 @@ impl Link {
             EventData::ResultSaved { previous, saved: SavedResult { name, result, part } } => {
                 kind = part.as_deref().and_then(kind_of);
                 let stored = match result {
-                    Ok(output) => match Pin::of(part.as_deref()) {
-                        Some(pin) => Stored::Opening(output.clone(), Box::new(pin)),
+                    Ok(output) => match Pin::of(part.as_deref()).zip(event.step) {
+                        Some((pin, step)) => Stored::Opening(output.clone(), Box::new(pin), step),
                         None => Stored::Output(output.clone()),
                     },
                     Err(failure) => Stored::Failure(
@@ -189,7 +189,7 @@ pub fn read(view: &impl Read, session: SessionId, bounds: Bounds) -> Result<Page
             Stored::Decision(fields, value, shown) => {
                 fields.len() + machine::value_len(value) + shown.as_ref().map_or(0, machine::value_len)
             }
-            Stored::Opening(value, pin) => machine::value_len(value) + pin.bytes(),
+            Stored::Opening(value, pin, _) => machine::value_len(value) + pin.bytes(),
             Stored::Elapsed => 0,
         };
         bytes += RESULT_BYTES + name.len() + len;
@@ -209,8 +209,8 @@ pub fn read(view: &impl Read, session: SessionId, bounds: Bounds) -> Result<Page
                 let shown = shown.map(|shown| format!(r#""shown":{shown},"#)).unwrap_or_default();
                 (Saved::OutputJson(format!(r#"{{"value":{},{shown}{}"#, text(&value)?, &fields[1..])), None)
             }
-            Stored::Opening(value, pin) => {
-                (Saved::OutputJson(pin.add_history(view, session, &text(&value)?)), None)
+            Stored::Opening(value, pin, step) => {
+                (Saved::OutputJson(pin.add_history(view, (session, step), text(&value)?)), None)
             }
             Stored::Elapsed => (Saved::Elapsed(true), None),
         };

@@ -59,6 +59,8 @@ struct TaskInfo {
     version: String,
     /// Set if it has yet to begin its turn in a conversation.
     turn: Option<workflow::ConversationSettings>,
+    /// Its last failure, if it is in a conversation. Its history may be another one since.
+    turn_failed: Option<ids::Seq>,
     budgets: Vec<KeyBudget>,
     /// Whether its handler is what a trial tries.
     is_tried: bool,
@@ -101,6 +103,7 @@ fn step_info(job: &Job) -> Result<Option<StepInfo>, Failure> {
                 idempotency_key,
                 journal,
                 turn,
+                turn_failed: rows.session.conversation().and(rows.row.failed),
                 rank,
                 version,
                 budgets,

@@ -53,7 +53,9 @@ pub(super) fn assignment(
     check_value_len("the input", input.len())?;
     let (
         NodeKind::Task { queue },
-        Some(TaskInfo { tenant, path, idempotency_key, journal, rank, version, is_tried, .. }),
+        Some(TaskInfo {
+            tenant, path, idempotency_key, journal, rank, version, is_tried, turn_failed, ..
+        }),
     ) = (&node.kind, task)
     else {
         return Ok(None);
@@ -63,7 +65,10 @@ pub(super) fn assignment(
     let id = TaskId::from(job.work);
     let (timeout_ms, traceparent) = (node.timeout_ms, short_text(trace.of_step(step, dispatch)));
     let (attempt, saved, renewal) = (attempt.0, journal.results, journal.renewal.map(|(seq, _)| seq.0));
-    let journal = journal.position.map(|position| proto::api::Journal { key: id.journal_key(), ..position });
+    // Under the old key, a worker would take the history from its cache.
+    let key =
+        || turn_failed.map_or_else(|| id.journal_key(), |seq| format!("{}/{}", id.journal_key(), seq.0));
+    let journal = journal.position.map(|position| proto::api::Journal { key: key(), ..position });
     let resources = resources
         .map(|Resources { memory_bytes, millicpus }| proto::api::Resources { memory_bytes, millicpus });
     let assignment = Assignment {

@@ -29,7 +29,13 @@ pub(super) async fn begin(job: &Job, settings: ConversationSettings) -> Result<(
         // A copy of a session belongs to no conversation.
         let conversation = conversation_of(rows.view, rows.session);
         let waiting = WaitingTurns::read(rows.view, rows.session);
-        Ok(workers::conversation::opening(rows.view, conversation, settings, waiting.fields()))
+        Ok(workers::conversation::opening(
+            rows.view,
+            conversation,
+            settings,
+            waiting.fields(),
+            rows.session.next_seq,
+        ))
     })?;
     let Some(opening) = opening.transpose()? else { return Ok(()) };
     waits::save(job, job.context.services.clock.wall(), vec![opening]).await

@@ -178,3 +178,33 @@ def test_a_turn_fails_behind_a_router_that_drops_its_questions_to_the_conversati
         worker.task("desk")(handler)
         with node.serve(worker), pytest.raises(SessionFailed, match="through a router"):
             client.run(queue="desk", conversation="c", timeout=LIMIT)
+
+
+@pytest.mark.parametrize("is_permanent", [False, True])
+def test_a_history_that_the_model_refuses_fails_no_later_turn(is_permanent):
+    charged = []
+
+    def model(said):
+        if "poison" in said:
+            refusal = "BadRequestError: Error code: 400 - {'error': {'code': 'content_filter'}}"
+            raise TaskFailed(refusal, permanent=is_permanent or said[-1] == "poison")
+        return "poison" if said[-1] == "b" else "/".join(said[::2])
+
+    async def handler(task):
+        await task.run("charge", charged.append, task.input)
+        return await task.run("answer", model, [*(message["content"] for message in task.history), task.input])
+
+    with Node() as node, node.client(skips_time=False) as client:
+        worker = Worker(node.url)
+        worker.task("desk")(handler)
+        with node.serve(worker):
+
+            def say(text):
+                return client.run(queue="desk", input=text, conversation="c", timeout=LIMIT)
+
+            assert say("a") == "a"
+            with pytest.raises(SessionFailed, match="content_filter"):
+                say("poison")
+            assert [say(text) for text in "bcde"] == ["poison", "a/c", "a/c/d", "a/c/d/e"]
+        assert charged == ["a", "poison", *"bcde"]
+        assert client.request("GET", "/v1/conversations/c")["exchanges"] == 5

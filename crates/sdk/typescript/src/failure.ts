@@ -127,6 +127,9 @@ function detail(error: unknown): string {
   const share = Math.floor((DETAILS_BYTES_MIN * 0.75) / Math.max(1, causes.length));
   const lines = causes.map((one) => `\nCaused by: ${cut(withCode(one) + (recorded(one) ?? ""), share)}`);
   if (all.length > 1 + CAUSES_MAX) lines.push(`\nCaused by: ${all.length - 1 - CAUSES_MAX} more errors`);
+  // The Vercel AI SDK has it in no message, and it tells a node whether a model has refused a conversation's history.
+  const status = all.map((one) => attempt(() => Object(one).statusCode, undefined)).find(Number.isInteger);
+  if (status !== undefined) lines.push(`\nCaused by: status ${status}`);
   const stacks = [error, ...causes]
     .filter((one) => !isTaskFailed(one))
     .flatMap((one) => attempt(() => frames(one), []));

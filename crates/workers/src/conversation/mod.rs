@@ -6,9 +6,14 @@
 //!    whenever it is read. So every run of the handler has the same history, and that is stored only once.
 //! 2. Around a question or a child, when other turns may pass, the worker reads and saves the state.
 //! 3. Its last part says what it has said and changed. The commit that completes the task adds that.
+//!
+//! The history changes only after a run whose model has refused it.
 
 mod history;
+mod omissions;
+mod refusal;
 mod requests;
+mod reruns;
 mod turn;
 
 pub use self::{

@@ -11,7 +11,13 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::{Map, Value, json};
 use workflow::{ConversationSettings, OnOverflow};
 
-use super::{Summary, UsedTool, Window, late_note, tokens};
+use super::{
+    Question, Summary, UsedTool, Window, late_note,
+    omissions::{Kind, Omissions},
+    refusal::{is_overflow, is_refusal},
+    reruns::{Reruns, deferral},
+    tokens,
+};
 
 /// The name of a turn's first result, by which the SDKs know a turn.
 pub(crate) const OPENING: &str = "conversation:begin";
@@ -36,6 +42,9 @@ pub(crate) struct Pin {
     /// Whether the turn's summary is to replace the conversation's.
     has_new_summary: bool,
     settings: ConversationSettings,
+    /// The number of the session's next event when the turn began.
+    #[serde(default)]
+    since: u64,
 }
 
 /// What a worker says of its turn, in the part of the kind [`Part::TURN`].
@@ -64,7 +73,7 @@ fn plain(value: Value) -> String {
 }
 
 /// The first result of a turn in the conversation with this name and row. `fields` is an object with what it says
-/// about the turns that wait.
+/// about the turns that wait, and `since` the session's next event.
 ///
 /// # Errors
 ///
@@ -74,6 +83,7 @@ pub fn opening(
     (name, row): (&str, ConversationRow),
     settings: ConversationSettings,
     mut fields: Value,
+    since: Seq,
 ) -> Result<SavedResult, Failure> {
     let failure =
         |class, code: &str, what: &str| Failure::new(class, code, format!("conversation {name:?} {what}"));
@@ -106,6 +116,7 @@ pub fn opening(
         bytes,
         has_new_summary: summary.is_outdated(),
         settings,
+        since: since.0,
     };
     let part = Part {
         kind: Part::CONVERSATION.into(),
@@ -128,33 +139,57 @@ impl Pin {
     }
 
     /// Adds the field `exchanges` to the first result of a turn. It is empty once the conversation has been deleted.
-    pub(crate) fn add_history(&self, view: &impl Read, session: SessionId, result: &str) -> String {
-        // An imported session may name any conversation, also one of another tenant.
-        let row =
-            view.session(session).and_then(|session| read_conversation(view, &session.tenant, &self.name));
-        let is_own = row.is_some_and(|row| row.id == self.id);
-        let exchanges =
-            is_own.then(|| offload(self.bytes(), || self.exchanges(view))).flatten().unwrap_or_default();
+    pub(crate) fn add_history(
+        &self,
+        view: &impl Read,
+        task: (SessionId, StepId),
+        mut result: String,
+    ) -> String {
+        let mut exchanges = Vec::new();
+        if let Some(Reruns { omissions, .. }) = self.reruns(view, task) {
+            exchanges = offload(self.bytes(), || self.exchanges(view, &omissions)).unwrap_or_default();
+            if omissions.has(Kind::Summary, self.from)
+                && let Ok(mut fields) = serde_json::from_str::<Map<String, Value>>(&result)
+            {
+                fields.insert("summary_note".to_owned(), Value::Null);
+                result = Value::Object(fields).to_string();
+            }
+        }
         match result.strip_suffix('}') {
             Some(fields) => format!(r#"{fields},"exchanges":[{}]}}"#, exchanges.join(",")),
-            None => result.to_owned(),
+            None => result,
         }
     }
 
-    fn exchanges(&self, view: &impl Read) -> Option<Vec<String>> {
+    /// `None` if the turn has no history.
+    fn reruns(&self, view: &impl Read, (session, step): (SessionId, StepId)) -> Option<Reruns> {
+        // An imported session may name any conversation, also one of another tenant.
+        read_conversation(view, &view.session(session)?.tenant, &self.name)
+            .filter(|row| row.id == self.id)?;
+        Reruns::read(view, (session, step, self.since), (self.id, self.from.max(1)..self.until))
+    }
+
+    fn exchanges(&self, view: &impl Read, omissions: &Omissions) -> Option<Vec<String>> {
         let text = |value: &machine::Value| String::from_utf8(view.content(value)?.into()).ok();
         let (mut exchanges, mut bytes, mut next) = (Vec::new(), 0, self.from.max(1));
         while next < self.until {
             let [from, to] = [next, self.until].map(|number| Key::Exchange(self.id, number));
             let rows = Some(view.scan(&from, &to, EXCHANGES_PER_SCAN)).filter(|rows| !rows.is_empty())?;
             next += rows.len() as u64;
-            for (_, row) in rows {
-                let Row::Exchange(row) = row else { return None };
+            for (key, row) in rows {
+                let (Key::Exchange(_, number), Row::Exchange(row)) = (key, row) else { return None };
+                if omissions.has(Kind::Exchange, number) {
+                    continue;
+                }
                 bytes += row.exchange.bytes();
                 if bytes > HISTORY_BYTES_MAX {
                     return None;
                 }
-                let (question, answer) = (text(&row.exchange.question)?, text(&row.exchange.answer)?);
+                let (mut question, answer) = (text(&row.exchange.question)?, text(&row.exchange.answer)?);
+                if omissions.has(Kind::Details, number) {
+                    let words = serde_json::from_str::<Question>(&question).ok()?.text();
+                    question = json!({"prompt": words}).to_string();
+                }
                 exchanges.push(format!(r#"{{"question":{question},"answer":{answer}}}"#));
             }
         }
@@ -162,19 +197,33 @@ impl Pin {
     }
 }
 
-/// Makes the resolution that completes a turn add its exchange as well. `None` if the rows cannot be read.
+/// Makes the resolution that completes a turn add its exchange as well, and one with a refusal of its
+/// history run it again. `None` if the rows cannot be read.
 pub fn add_exchange(
     group: &Group,
     session: SessionId,
     step: StepId,
     resolution: Resolution,
 ) -> Option<Resolution> {
-    let Resolution::Completed(output) = &resolution else { return Some(resolution) };
     let view = group.latest();
-    let row = view.session(session).filter(|row| row.conversation().is_some());
-    let replied = row.and_then(|row| reply(&view, (session, &row), step, output));
+    let turn = || view.session(session).filter(|row| row.conversation().is_some());
+    let changed = match &resolution {
+        Resolution::Completed(output) => turn().and_then(|row| reply(&view, (session, &row), step, output)),
+        Resolution::Failed { failure, random, .. } if is_refusal(failure) => {
+            turn().and_then(|_| rerun(&view, (session, step), failure, *random))
+        }
+        _ => return Some(resolution),
+    };
     view.check().ok()?;
-    Some(replied.unwrap_or(resolution))
+    Some(changed.unwrap_or(resolution))
+}
+
+/// `None` if the task takes no turn, or if less history is no remedy.
+fn rerun(view: &impl Read, task: (SessionId, StepId), refusal: &Failure, random: u16) -> Option<Resolution> {
+    let first = results(view, task.0, task.1, &[Part::CONVERSATION]).pop()?;
+    let pin = Pin::of(first.part.as_deref())?;
+    let must_fail = pin.settings.on_overflow == OnOverflow::Fail && is_overflow(refusal);
+    (!must_fail && pin.reruns(view, task)?.has_next).then(|| deferral(refusal, random))
 }
 
 /// The results that a task has saved with parts of these kinds, newest first.
@@ -272,9 +321,14 @@ fn reply(
         Some(_) => tokens(said + whole).max(FRAMEWORK_TOKENS_MIN.min(pin.settings.context_tokens / 32)),
         None => tokens(said + size(&tools)),
     };
+    let omitted =
+        pin.reruns(view, (id, step)).map(|reruns| reruns.omissions).filter(|omitted| !omitted.is_empty());
     let exchange = offload(said + whole, || {
         let note = late_note(view, &row, (id, session));
         let mut question = json!({"prompt": prompt, "files": null, "tools": tools, "note": note});
+        if let Some(omitted) = omitted {
+            question["omitted"] = json!(omitted);
+        }
         if let Some(format) = ending.format {
             question["format"] = format.into();
             question["messages"] = ending.messages;
