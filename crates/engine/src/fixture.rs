@@ -166,8 +166,12 @@ impl Provider for Silent {
 }
 
 fn router() -> Router {
-    let provider =
-        ProviderOptions { provider: Arc::new(Silent), concurrency: 1, breaker: BreakerOptions::default() };
+    router_of(Arc::new(Silent))
+}
+
+/// A router whose only role, `default`, has this provider.
+pub(crate) fn router_of(provider: Arc<dyn providers::Provider>) -> Router {
+    let provider = ProviderOptions { provider, concurrency: 1, breaker: BreakerOptions::default() };
     let link = Link { provider: "silent".into(), model: "m".into() };
     let options = RouterOptions {
         roles: BTreeMap::from([("default".to_owned(), vec![link])]),

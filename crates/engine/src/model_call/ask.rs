@@ -15,6 +15,7 @@ use super::{
     prepare::{Chat, ModelCall, Query},
     relay::AnswerConstraints,
     reserve::Attempt,
+    result_files,
     transcript::{Reasoning, Transcript},
 };
 use crate::{
@@ -155,7 +156,7 @@ async fn send(
             let asking = conversation.ask(job, (&agent.role, request), caller, reuse);
             permit.released(Box::pin(asking).as_mut()).await
         }
-        None => permit.released(pin!(router.ask(&agent.role, request, caller, reuse))).await,
+        None => permit.released(pin!(result_files::ask(router, (&agent.role, request), caller, reuse))).await,
     }
 }
 

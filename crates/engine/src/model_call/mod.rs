@@ -21,6 +21,7 @@ mod prepare;
 mod relay;
 mod reserve;
 mod resolve;
+mod result_files;
 mod search;
 mod sloppy_schema;
 mod transcript;

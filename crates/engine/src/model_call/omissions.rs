@@ -3,7 +3,7 @@
 //! Vendors check the whole request each time, so one such part would fail every later message. What is left out is
 //! stored with the turn and with the exchange. So any node sends the same request, and none searches again.
 //!
-//! - **Invariant:** the new message, the agent's own `messages` and the results of its tools are never left out.
+//! - **Invariant:** the new message, the agent's own `messages` and the texts of its tools are never left out.
 
 use std::{collections::BTreeSet, fmt, time::Duration};
 
@@ -11,7 +11,7 @@ use machine::{FailureClass, Report};
 use providers::{Answer, Caller, Content, Delta, Request, Reuse, Router, blames_content};
 use serde_json::{Value, json};
 
-use super::search::Search;
+use super::{result_files, search::Search};
 
 pub(super) const CONTEXT_EXCEEDED: &str = "context_exceeded";
 /// Maximum number of parts that the report names.
@@ -125,7 +125,8 @@ impl Omissions {
             let is_known = |key: String| self.of_turn.contains(&key) || self.of_exchanges.contains(&key);
             self.parts.extend(parts.iter().filter(|part| is_known(part.key())));
         }
-        let mut answer = router.ask(role, without(request, history, &self.parts), caller, reuse).await;
+        let mut answer =
+            result_files::ask(router, (role, without(request, history, &self.parts)), caller, reuse).await;
         describe(&self.parts, &mut answer.report);
         parts.retain(|part| !self.parts.contains(part));
         // A conversation has its own way to get shorter.
@@ -158,7 +159,7 @@ impl Omissions {
             let mut trial = without(request, history, &left_out);
             // A vendor may refuse a key that it has seen with another body, or repeat its refusal.
             trial.idempotency_key = format!("{}/o{number}", request.idempotency_key);
-            let mut answer = router.ask(role, trial, caller, None).await;
+            let mut answer = result_files::ask(router, (role, trial), caller, None).await;
             describe(&left_out, &mut answer.report);
             caller.timeout = time_left(caller.timeout, &answer.report);
             let (is_accepted, is_refused) = (answer.result.is_ok(), is_refused(&answer));
@@ -204,7 +205,7 @@ fn keys(stored: &Value, models: &str) -> BTreeSet<String> {
 }
 
 /// Whether a model of the chain has blamed the request's content, and none may answer it later.
-fn is_refused(answer: &Answer) -> bool {
+pub(super) fn is_refused(answer: &Answer) -> bool {
     let Err(failure) = &answer.result else { return false };
     let failures = answer.report.calls.iter().filter_map(|call| call.failure.as_ref());
     let (refusals, others): (Vec<_>, Vec<_>) = failures.partition(|failure| blames_content(&failure.code));

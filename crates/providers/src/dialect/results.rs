@@ -7,7 +7,7 @@ use std::borrow::Cow;
 use serde_json::Value;
 
 use super::{Change, Dialect, Target, VendorPart, opening::join};
-use crate::{Content, File, ToolResult};
+use crate::{Content, File, ToolResult, Turn};
 
 /// The result of a call, in the form for this vendor.
 #[derive(Debug, Default)]
@@ -59,6 +59,28 @@ impl<'a> PastResult<'a> {
     }
 }
 
+impl Turn {
+    /// Whether any of its results has a file.
+    #[must_use]
+    pub fn has_files(&self) -> bool {
+        self.results.iter().flat_map(|result| &result.rest).any(|content| matches!(content, Content::File(_)))
+    }
+
+    /// Replaces the files in its results with notes.
+    pub fn leave_out_files(&mut self) {
+        for content in self.results.iter_mut().flat_map(|result| &mut result.rest) {
+            if let Content::File(file) = content {
+                *content = Content::Text(note(file));
+            }
+        }
+    }
+}
+
+/// What a model reads in place of a file, so that it does not make one up.
+fn note(file: &File) -> String {
+    format!("[a file of type {} is left out: you cannot be shown it]", file.media_type())
+}
+
 /// Writes the results of one turn.
 pub(super) struct Results<'a> {
     target: Target,
@@ -89,12 +111,7 @@ impl<'a> Results<'a> {
         for content in &result.rest {
             match content {
                 Content::Text(text) => past.add_text(text),
-                Content::File(file) if !self.is_shown(file) => {
-                    let media_type = file.media_type();
-                    past.add_text(&format!(
-                        "[a file of type {media_type} is left out: you cannot be shown it]"
-                    ));
-                }
+                Content::File(file) if !self.is_shown(file) => past.add_text(&note(file)),
                 Content::File(file) if self.moves_files => {
                     let number = self.moved.len() / 2 + 1;
                     past.add_text(&format!("[file {number}, which follows the results]"));
