@@ -39,6 +39,8 @@ pub struct Breaker {
     state: State,
     /// Whether a caller is finding out if it has to open.
     is_suspected: bool,
+    /// What any tenant may be told of the last failure.
+    pub(crate) cause: String,
 }
 
 #[derive(Debug)]
@@ -75,7 +77,12 @@ impl Breaker {
     /// Creates a closed breaker.
     #[must_use]
     pub fn new(options: BreakerOptions) -> Self {
-        Self { options, state: State::Closed { failures: VecDeque::new() }, is_suspected: false }
+        Self {
+            options,
+            state: State::Closed { failures: VecDeque::new() },
+            is_suspected: false,
+            cause: String::new(),
+        }
     }
 
     /// Decides whether a call may be made now. An admitted call must report its result.

@@ -170,8 +170,13 @@ pub(crate) fn from_response(status: StatusCode, headers: &HeaderMap, body: &str)
     // AWS names the error in a header, before a colon and a URL.
     let name = headers.get("x-amzn-errortype").and_then(|name| name.to_str().ok()?.split(':').next());
     found.names.extend(name.map(normalize));
-    let message = format!("{status}: {}", found.message);
-    let kind = found.kind(Some(status.as_u16())).unwrap_or(Kind::Refused);
+    // Vendors refuse a key in JSON. A firewall may object to the node's address, or to a text in the request.
+    let (kind, hint) = if status == StatusCode::FORBIDDEN && json.is_none() && is_page(body) {
+        (Kind::Refused, "a firewall or proxy has answered in place of the vendor's API: ")
+    } else {
+        (found.kind(Some(status.as_u16())).unwrap_or(Kind::Refused), "")
+    };
+    let message = format!("{status}: {hint}{}", found.message);
     let mut error = found.into_error(kind, message);
     error.retry_after = retry_after(headers).or(error.retry_after);
     // Vendors' own clients give this header precedence over the status.
@@ -181,6 +186,11 @@ pub(crate) fn from_response(status: StatusCode, headers: &HeaderMap, body: &str)
         _ => {}
     }
     error
+}
+
+fn is_page(body: &str) -> bool {
+    let lower = body.to_ascii_lowercase();
+    ["<!doctype html", "<html", "<title>", "<body"].iter().any(|tag| lower.contains(tag))
 }
 
 /// The text of a body that is not JSON; of an HTML page, as proxies send it, the title.
@@ -253,6 +263,18 @@ impl CallError {
     #[must_use]
     pub fn timeout() -> Self {
         Self::transient("timeout", "step deadline exceeded", false)
+    }
+
+    /// What other tenants may be told of it. A vendor's own words may quote the request, so only their status is.
+    pub(crate) fn cause(&self) -> String {
+        if matches!(self.code, "unreachable" | "first_token_timeout" | "idle_timeout") {
+            return format!("{} ({})", self.code, self.message);
+        }
+        let status = self.message.split(' ').next().and_then(|word| word.parse::<StatusCode>().ok());
+        match status.filter(|status| self.message.starts_with(&format!("{status}:"))) {
+            Some(status) => format!("{} ({status})", self.code),
+            None => self.code.to_owned(),
+        }
     }
 
     pub(crate) fn is_timeout(&self) -> bool {

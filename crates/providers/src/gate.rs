@@ -107,7 +107,7 @@ impl Gate {
                 Err(error)
             }
             Some(Err(error)) if error.unhealthy => {
-                suspicion = admitted.suspect(slot);
+                suspicion = admitted.suspect(&error, slot);
                 Err(error)
             }
             Some(result) => admitted.judge(result),
@@ -151,15 +151,17 @@ impl<'a> Admitted<'a> {
     fn by(breaker: &'a Mutex<Breaker>) -> Result<Self, CallError> {
         let (mut state, now) = (breaker.lock(), Instant::now());
         state.admit(now).map_err(|wait| {
-            let message = "circuit breaker is open after repeated failures";
+            let message =
+                format!("circuit breaker is open after repeated failures; the last was {}", state.cause);
             CallError { retry_after: Some(wait), ..CallError::transient(CIRCUIT_OPEN, message, false) }
         })?;
         Ok(Self { breaker, is_probe: state.state(now) == BreakerState::HalfOpen })
     }
 
     /// Records a failure that the request may have caused.
-    fn suspect(mut self, slot: Slot<'a>) -> Option<Suspicion<'a>> {
+    fn suspect(mut self, error: &CallError, slot: Slot<'a>) -> Option<Suspicion<'a>> {
         self.is_probe = false;
+        self.breaker.lock().cause = error.cause();
         let is_due = self.breaker.lock().suspect(Instant::now());
         is_due.then(|| Suspicion { breaker: self.breaker, is_settled: false, _slot: slot })
     }
@@ -167,7 +169,11 @@ impl<'a> Admitted<'a> {
     fn judge<T>(mut self, result: Result<T, CallError>) -> Result<T, CallError> {
         self.is_probe = false;
         match &result {
-            Err(error) if error.unhealthy => self.breaker.lock().failed(Instant::now()),
+            Err(error) if error.unhealthy => {
+                let mut breaker = self.breaker.lock();
+                breaker.cause = error.cause();
+                breaker.failed(Instant::now());
+            }
             // Any response, even a rejection, shows that the provider is up.
             Ok(_) | Err(_) => self.breaker.lock().succeeded(),
         }

@@ -12,6 +12,8 @@ pub(crate) enum FinishReason {
     Length,
     /// The vendor withheld the answer, or the rest of it.
     Filter,
+    /// The vendor blocked the prompt, for the reason that it names.
+    PromptFilter(String),
     /// The model refused to answer.
     Refusal,
     /// The model calls tools.
@@ -73,6 +75,10 @@ impl FinishReason {
                 "the answer was truncated at the token limit: raise the step's max_tokens, or ask for less",
             ),
             Self::Filter => permanent("answer_withheld", "the vendor's content filter blocked the answer"),
+            Self::PromptFilter(reason) => permanent(
+                "answer_withheld",
+                &format!("the vendor's content filter blocked the prompt: {reason}"),
+            ),
             Self::Refusal if refusal.is_empty() => permanent("model_refused", "the model refused to answer"),
             Self::Refusal => permanent("model_refused", &format!("the model refused to answer: {refusal}")),
             Self::ToolCalls => {

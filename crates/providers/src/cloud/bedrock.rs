@@ -11,9 +11,8 @@ use aws_credential_types::provider::{ProvideCredentials as _, error::Credentials
 use serde::{Deserialize, Serialize};
 
 use super::{
-    check_label,
     credentials::{Failure, Issued, Proof, causes},
-    is_set,
+    is_aws_region, is_set,
     signature::{Signer, wall_clock},
 };
 use crate::Secret;
@@ -47,7 +46,10 @@ impl Bedrock {
         if has_key && self.profile.is_some() {
             return Err("profile has no effect with api_key_env; remove one".to_owned());
         }
-        check_label("region", &self.region, "us-east-1")
+        if !is_aws_region(&self.region) {
+            return Err(format!("region: expected a name such as us-east-1; found {:?}", self.region));
+        }
+        Ok(())
     }
 
     pub(super) fn host(&self) -> String {

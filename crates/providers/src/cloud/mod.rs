@@ -167,6 +167,13 @@ fn check_label(setting: &str, value: &str, example: &str) -> Result<(), String> 
     Ok(())
 }
 
+/// Whether a region is named as AWS does it: `us-east-1` or `eusc-de-east-1`, where Google has `us-east1`.
+fn is_aws_region(name: &str) -> bool {
+    let Some((place, number)) = name.rsplit_once('-') else { return false };
+    let is_word = |word: &str| !word.is_empty() && word.bytes().all(|byte| byte.is_ascii_lowercase());
+    place.contains('-') && place.split('-').all(is_word) && number.parse::<u8>().is_ok()
+}
+
 /// Whether an environment variable has a value, or names a file with one.
 fn is_set(variable: &str) -> bool {
     [variable.to_owned(), format!("{variable}_FILE")]

@@ -44,6 +44,9 @@ impl Vertex {
         if self.project.is_empty() || !self.project.chars().all(is_allowed) {
             return Err(format!("project: expected the id of a project; found {:?}", self.project));
         }
+        if super::is_aws_region(&self.location) {
+            return Err(format!("location: expected a name such as us-east1; found {:?}", self.location));
+        }
         check_label("location", &self.location, "europe-west4")
     }
 

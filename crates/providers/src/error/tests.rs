@@ -59,6 +59,14 @@ fn errors_are_classified_in_every_known_format() {
 }
 
 #[test]
+fn the_page_of_a_firewall_is_no_refusal_of_the_key() {
+    let error = of(403, &[], "<!DOCTYPE html><html><title>Attention Required!</title></html>");
+    assert_eq!((error.code, error.class, error.unhealthy), ("refused", FailureClass::Permanent, false));
+    assert!(error.message.contains("firewall") && error.message.ends_with("Attention Required!"), "{error}");
+    assert_eq!(of(403, &[], r#"{"error": {"message": "no access to <html>"}}"#).code, "credentials");
+}
+
+#[test]
 fn vendors_own_codes_are_known() {
     for (status, error, code) in [
         (400, json!({"code": 400, "type": "exceed_context_size_error"}), "context_exceeded"),

@@ -228,8 +228,8 @@ impl Call {
 }
 
 fn read_piece(piece: Piece, answer: &mut Answer) {
-    if piece.prompt_feedback.is_some_and(|feedback| feedback.block_reason.is_some()) {
-        answer.finish_reason = Some(FinishReason::Filter);
+    if let Some(reason) = piece.prompt_feedback.and_then(|feedback| feedback.block_reason) {
+        answer.finish_reason = Some(FinishReason::PromptFilter(reason));
     }
     for candidate in piece.candidates.into_iter().flatten().filter(|of| of.index.unwrap_or(0) == 0) {
         let parts = candidate.content.and_then(|content| content.parts).into_iter().flatten();

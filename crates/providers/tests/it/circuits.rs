@@ -38,3 +38,14 @@ async fn failures_open_no_circuit_while_a_trivial_request_is_answered() {
         assert_eq!((router.status()[0].breaker, vendor.bodies().len()), (BreakerState::Closed, 12));
     }
 }
+
+#[tokio::test]
+async fn an_open_circuit_names_its_cause_without_the_words_of_the_vendor() {
+    let vendor = Vendor::start(Arc::new(|_, _| failing(503, "cannot answer: Ann's diagnosis"))).await;
+    let (router, mut message) = (vendor.router(Wire::OpenAi), String::new());
+    for _ in 0..6 {
+        message = router.ask("default", request(), Caller::default(), None).await.result.unwrap_err().message;
+    }
+    assert!(message.starts_with("circuit breaker is open"), "{message}");
+    assert!(message.ends_with("the last was unavailable (503 Service Unavailable)"), "{message}");
+}

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::{
     tools::{self, results, with_tool},
-    wires::{Vendor, WIRES, always, events, published, request, streamed},
+    wires::{Vendor, WIRES, always, events, failing, published, request, streamed},
 };
 
 /// A vendor that refuses some requests with a message, and answers the others.
@@ -189,4 +189,19 @@ async fn only_the_hint_that_is_refused_is_left_out() {
         vendor.ask(Wire::OpenAi, &asked).await.unwrap();
         assert!(kept.iter().all(|name| has(&vendor.seen(1).body, name)), "{message}");
     }
+}
+
+#[tokio::test]
+async fn a_blocked_prompt_is_not_called_an_answer() {
+    let vendor = always(events(&[json!({"promptFeedback": {"blockReason": "BLOCKLIST"}})])).await;
+    let error = vendor.ask(Wire::Gemini, &request()).await.unwrap_err();
+    assert!(error.message.ends_with("blocked the prompt: BLOCKLIST"), "{error}");
+}
+
+#[tokio::test]
+async fn status_404_says_what_to_check() {
+    let vendor = Vendor::start(Arc::new(|_, _| failing(404, "no such thing"))).await;
+    let error = vendor.ask(Wire::OpenAi, &request()).await.unwrap_err();
+    let expected = "404 Not Found: no such thing; check the model's name and the provider's base_url";
+    assert_eq!((error.code, error.message.as_str()), ("refused", expected));
 }

@@ -313,6 +313,7 @@ mod tests {
             ("", "providers.p.base_url is missing"),
             ("bedrock.region = 'a'\nazure.resource = 'a'", "exclude each other"),
             ("bedrock.region = 'a.example/'", "providers.p.bedrock.region: expected a name"),
+            ("bedrock.region = 'us-east1'", "region: expected a name such as us-east-1; found \"us-east1\""),
             ("bedrock = {region = 'a', profile = 'a'}\napi_key_env = 'A'", "profile has no effect"),
             (
                 "vertex.project = 'a'",
