@@ -49,6 +49,15 @@ async fn node_without_quorum_is_not_ready_and_sends_its_own_alert() {
     let body = body.await.unwrap();
     assert_eq!((&body["readable"], &body["writable"]), (&Value::Bool(false), &Value::Bool(false)), "{body}");
     assert!(body["errors"].to_string().contains("shard 0"), "{body}");
+    let status = format!("{}/v1/status", cluster.url(2));
+    let says_quorum_lost = async |expected: bool| {
+        let said = wait_until("the status to tell of the quorum", TIMEOUT, async || {
+            let status: Value = reqwest::get(&status).await.ok()?.json().await.ok()?;
+            (status["quorum_lost"] == expected).then_some(())
+        });
+        said.await.unwrap();
+    };
+    says_quorum_lost(true).await;
     let notified = async |status: &str| {
         let what = format!("the node's own alert to be {status}");
         let notified = wait_until(&what, TIMEOUT, async || {
@@ -70,6 +79,7 @@ async fn node_without_quorum_is_not_ready_and_sends_its_own_alert() {
         reqwest::get(&ready).await.ok().filter(|response| response.status().is_success())
     });
     ready_again.await.unwrap();
+    says_quorum_lost(false).await;
     let beats =
         wait_until("another heartbeat", TIMEOUT, async || (count("heartbeat") > before).then_some(()));
     beats.await.unwrap();

@@ -153,7 +153,9 @@ async fn a_tenant_is_suspended_and_deleted_without_harm_to_another() {
     let spare = node.start_inline(&idle(), &json!({})).await;
     tenants(&node, "set a tokens=9 sessions=9");
 
+    assert!(node.get("/v1/status").await.1["suspended_at"].is_null());
     tenants(&node, "suspend a");
+    assert!(node.get("/v1/status").await.1["suspended_at"].is_string());
     for (status, problem) in [start(&node).await, write(&node, &["b"]).await] {
         assert_eq!((status.as_u16(), &problem["code"]), (403, &json!("tenant_suspended")), "{problem}");
     }

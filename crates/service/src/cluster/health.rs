@@ -16,14 +16,28 @@ impl Cluster {
     /// The others are the concern of their own nodes. If they counted, one shard without a quorum, or one that is just
     /// being appended, would take all nodes out of their load balancer at once.
     fn needed_shards(&self) -> BTreeSet<ShardId> {
-        let (was_ready, key_shards) = (self.was_ready.load(Ordering::Relaxed), self.node().identity().shards);
+        let was_ready = self.was_ready.load(Ordering::Relaxed);
         let is_needed = |group: &&Group| {
             if !was_ready {
                 return group.is_hosted() || !group.is_known();
             }
-            group.is_hosted() && (group.shard().0 < key_shards || group.latest().shard().position.0 > 0)
+            group.is_hosted() && self.is_in_use(group)
         };
         self.node().groups().values().filter(is_needed).map(Group::shard).collect()
+    }
+
+    /// Whether requests can concern a shard. One that is being appended has no data yet. The shard must be known, or
+    /// this would wait for another node.
+    fn is_in_use(&self, group: &Group) -> bool {
+        group.shard().0 < self.node().identity().shards || group.latest().shard().position.0 > 0
+    }
+
+    /// Whether a shard that may have data has no leader with a quorum, on this node or on others.
+    pub fn has_lost_quorum(&self) -> bool {
+        let ages = self.node().quorum_ages();
+        let is_led = |group: &&Group| has_quorum(ages.get(&group.shard()).copied().flatten());
+        let mut unled = self.node().groups().values().filter(|group| !is_led(group));
+        unled.any(|group| !group.is_known() || self.is_in_use(group))
     }
 
     /// Whether the node is ready, and what works if it is not.

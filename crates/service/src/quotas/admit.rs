@@ -4,6 +4,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use api::{ApiError, Operation, Result, error, operations::Retry};
 use consensus::Group;
+use ids::Timestamp;
 use machine::{Key, MemoryUpdate, Quota, QuotaLimits, Read as _, Tally, TenantRow, TenantStatus};
 use shares::Taken;
 use tokio::sync::OwnedMutexGuard;
@@ -32,6 +33,16 @@ impl Quotas {
             return Ok(());
         }
         check_active(tenant, &row)
+    }
+
+    /// When a tenant was suspended, if it is.
+    ///
+    /// # Errors
+    ///
+    /// The catalog cannot be read.
+    pub fn suspended_at(&self, tenant: &str) -> Result<Option<Timestamp>> {
+        let row = self.tenant(tenant)?;
+        Ok((row.status == TenantStatus::Suspended).then_some(row.since))
     }
 
     /// Checks that a tenant may get a token. One that outlasted a deletion would admit to the next tenant of that name.
