@@ -2,6 +2,7 @@
 
 mod exposed;
 pub(crate) mod graph;
+mod inputs;
 mod list;
 mod policy;
 mod roles;
@@ -11,7 +12,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use api::{
     ApiError, Result, Text, error,
-    workflows::{AppliedWorkflow, Workflow, WorkflowInput, WorkflowVersion},
+    workflows::{AppliedWorkflow, Workflow, WorkflowVersion},
 };
 use consensus::Group;
 use engine::Services;
@@ -237,13 +238,6 @@ impl Workflows {
                 return Err(ApiError::not_found(format!("version {version} of workflow {name:?}")));
             }
         };
-        let input = |(name, input): (&String, &workflow::Input)| WorkflowInput {
-            name: name.clone(),
-            kind: input.kind.name().into(),
-            required: input.default.is_none(),
-            default: input.default.clone(),
-            description: input.description.clone(),
-        };
         let listed = |kept: &machine::WorkflowVersion| WorkflowVersion {
             version: kept.version,
             definition: Text(kept.definition),
@@ -255,11 +249,7 @@ impl Workflows {
             source: definition.source.clone(),
             version: chosen.map(|chosen| chosen.version),
             versions: versions.iter().map(listed).collect(),
-            inputs: self
-                .declared(&definition)
-                .inputs
-                .by_name()
-                .map(|inputs| inputs.iter().map(input).collect()),
+            inputs: block_in_place(|| inputs::in_order(&self.declared(&definition), &definition.source)),
             graph: block_in_place(|| graph(&self.specs, &definition)),
         })
     }
