@@ -135,6 +135,8 @@ prices."hosted/large" = {input_usd = 3, output_usd = 15}
 prices."local/busy" = {input_usd = 0, output_usd = 0}
 sla.objectives = "${objectives}"
 audit.key_env = "SHOP_AUDIT_KEY"
+access_roles.reader-of-sessions.rights = ["status.read", "sessions.read"]
+access_roles.reader-of-figures.rights = ["status.read", "sla.read", "workflows.read"]
 tokens = [{tenant = "shop", subject = "ann", token_env = "ORCHESTRA_TOKEN", roles = ["cluster-admin"]}]`,
   );
   Object.assign(process.env, { ORCHESTRA_TOKEN: TOKEN, SHOP_AUDIT_KEY: 'a1'.repeat(32) });

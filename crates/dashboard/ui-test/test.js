@@ -14,6 +14,7 @@ import { checkEdits } from './edits.js';
 import { checkFailures } from './failures.js';
 import { checkFigures } from './figures.js';
 import { checkHandlers } from './handlers.js';
+import { pagesOf } from './pages.js';
 import { openShop, TOKEN, trade } from './shop.js';
 import { chrome, inspect, isLoaded, link, newPage, section, until, visit } from './tools.js';
 import { operate, walk } from './walk.js';
@@ -24,39 +25,6 @@ name: large
 steps: [{id: all, map: {items: input, parallel: 100, steps: [{id: copy, value: item}]}}]
 `;
 const { SCREENSHOTS: pictures, ONLY: only = '' } = process.env;
-
-const pagesOf = (ids) => ({
-  overview: '/',
-  inbox: '/inbox',
-  sessions: '/sessions',
-  session: `/sessions/${ids.walked}`,
-  'session-children': `/sessions/${ids.report}`,
-  'session-failed': `/sessions/${ids.failed}?view=waterfall&step=book`,
-  'session-paused': `/sessions/${ids.paused}?view=events`,
-  'session-waterfall': `/sessions/${ids.walked}?view=waterfall`,
-  'session-graph': `/sessions/${ids.answered}?view=graph`,
-  'session-profile': `/sessions/${ids.report}?view=profile`,
-  workflows: '/workflows',
-  workflow: '/workflows/support',
-  'workflow-statistics': '/workflows/support?view=statistics&window=1h',
-  'workflow-versions': '/workflows/support?view=versions',
-  'workflow-source': '/workflows/invoice?view=source',
-  schedules: '/schedules',
-  queues: '/work',
-  memory: '/memory',
-  records: '/memory/policies',
-  objectives: '/sla',
-  'service-levels': '/sla/support%20answers',
-  uptime: '/sla/uptime?window=1h',
-  cost: '/cost?window=1h',
-  'cost-by-model': '/cost?window=3d&by=model',
-  report: '/report',
-  cluster: '/cluster',
-  regions: '/regions',
-  tenants: '/tenants',
-  tokens: '/tokens',
-  audit: '/audit',
-});
 
 const directory = await mkdtemp(join(tmpdir(), 'orchestra-ui-'));
 const [running, problems] = [[], []];
