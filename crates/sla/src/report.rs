@@ -76,6 +76,9 @@ pub struct Outcome {
     /// The number of the only region that has to meet it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub region: Option<u16>,
+    /// Which measurements of the indicator count.
+    #[serde(default)]
+    pub covers: Coverage,
     /// Whether it is met.
     pub state: State,
     /// The value of the statistic.
@@ -107,6 +110,31 @@ pub struct Outcome {
     pub worst_minute: Option<WorstMinute>,
     /// Seconds until the budget is exhausted at the burn rate of the last hour.
     pub exhausted_in_seconds: Option<f64>,
+}
+
+/// The labels that a measurement must have. Those that are left out match everything.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Coverage {
+    /// The tenant.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tenant: Option<String>,
+    /// The workflow.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub workflow: Option<String>,
+    /// The agent's role.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub role: Option<String>,
+    /// The provider.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub provider: Option<String>,
+}
+
+impl From<&Objective> for Coverage {
+    fn from(of: &Objective) -> Self {
+        let [tenant, workflow, role, provider] = [&of.tenant, &of.workflow, &of.role, &of.provider]
+            .map(|label| (!label.is_empty()).then(|| label.clone()));
+        Self { tenant, workflow, role, provider }
+    }
 }
 
 /// One slot of an objective's window.
@@ -171,6 +199,7 @@ pub fn evaluate(
         unit: if is_share { "share" } else { "ms" }.into(),
         window: period.name(),
         region: objective.region,
+        covers: objective.into(),
         state,
         value: shown_value(objective, &counts),
         n: missed(objective, &counts).total,

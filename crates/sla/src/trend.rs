@@ -1,6 +1,6 @@
 //! An indicator over time, in total and by one of its labels.
 
-use std::{borrow::Cow, cmp::Reverse, ops::Range};
+use std::{borrow::Cow, cmp::Reverse, collections::BTreeSet, ops::Range};
 
 use hashbrown::HashMap;
 use schemars::JsonSchema;
@@ -79,6 +79,9 @@ pub struct Trend {
     /// The `offset` of the next page of groups; null on the last one.
     #[serde(default)]
     pub next_offset: Option<usize>,
+    /// The labels of sessions that `sla.labels` declares, by which `by` can group.
+    #[serde(default)]
+    pub labels: Vec<String>,
     /// Nodes that did not respond, so that their own measurements are missing.
     pub nodes_missing: Vec<u64>,
     /// At a router: the regions that take no requests, and are left out.
@@ -246,6 +249,7 @@ impl Trend {
         let groups: Vec<_> = page
             .map(|(name, members)| Group::new(name.into_owned(), request, members, groups_have_children))
             .collect();
+        let labels: BTreeSet<&String> = regions.iter().flat_map(|(_, measured)| &measured.labels).collect();
         Ok(Self {
             indicator: indicator.name().into(),
             window: period.name(),
@@ -256,6 +260,7 @@ impl Trend {
             groups_omitted: count - groups.len(),
             next_offset: Some(request.page.end).filter(|next| *next < count),
             groups,
+            labels: labels.into_iter().cloned().collect(),
             nodes_missing: Vec::new(),
             missing_regions: Vec::new(),
         })
@@ -428,6 +433,17 @@ mod tests {
             costs(SeriesRef { workflow: "report", ..AGENTS }, Grouping::Version),
             [(21, Some(321)), (21, None)]
         );
+    }
+
+    #[test]
+    fn a_trend_lists_the_labels_of_all_regions() {
+        let [eu, us] = [["team", "plan"], ["team", "user"]].map(|labels| {
+            let mut region = measured(&[]);
+            region.labels = labels.map(str::to_owned).to_vec();
+            region
+        });
+        let trend = Trend::new(&request(AGENTS, None), &[("eu", &eu), ("us", &us)]).unwrap();
+        assert_eq!(trend.labels, ["plan", "team", "user"]);
     }
 
     #[test]

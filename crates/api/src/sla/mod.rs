@@ -13,6 +13,7 @@ use serde_json::{Map, Value};
 use sla::PeriodError;
 pub use sla::{
     Cost, PeriodBounds,
+    alert::Subject,
     health::{Condition, Verdict},
     report::{Outcome, Point, State},
     trend::{DurationBucket, Grouping, Trend},
@@ -96,9 +97,39 @@ impl From<PeriodError> for ApiError {
 pub struct AlertList {
     /// Every rule, whether or not its condition holds.
     pub alerts: Vec<Alert>,
+    /// What has become of notifications and heartbeats, for each node that sends them: the one that evaluates the
+    /// rules, or all while alerts cannot be recorded. A receiver is absent if no node is known to send to it.
+    #[serde(default)]
+    pub deliveries: Vec<Delivery>,
+    /// Nodes that did not respond, so that their gauges and deliveries are missing.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub nodes_missing: Vec<u64>,
     /// At a router: the regions that take no requests, and are left out.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub missing_regions: Vec<String>,
+}
+
+/// Whether a receiver accepts what a node sends it.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "AlertDelivery")]
+pub struct Delivery {
+    /// The receiver of notifications, or that of heartbeats.
+    #[schemars(extend("enum" = ["webhook", "heartbeat"]))]
+    pub receiver: Cow<'static, str>,
+    /// The node that sends. Its log has the cause of each failure.
+    pub node: u64,
+    /// The result of the last attempt; `untried` if there was none since the node started.
+    #[schemars(extend("enum" = ["unconfigured", "untried", "accepted", "failing"]))]
+    pub state: Cow<'static, str>,
+    /// When the last attempt ended.
+    pub attempted_at: Option<Text<Timestamp>>,
+    /// Since when every attempt has failed.
+    pub failing_since: Option<Text<Timestamp>>,
+    /// The HTTP status with which the receiver refused the last attempt; null if it accepted it or was not reached.
+    pub status: Option<u16>,
+    /// In a list of a router: the name of the node's region.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub region: Option<String>,
 }
 
 /// An alert rule with the state of its alert.
@@ -132,6 +163,12 @@ pub struct Alert {
     pub notified: bool,
     /// The current value; null if there is too little data.
     pub now: Option<String>,
+    /// The time of `now`.
+    #[serde(default)]
+    pub evaluated_at: Option<Text<Timestamp>>,
+    /// The measurements that the rule judges; null for a rule on a gauge.
+    #[serde(default)]
+    pub subject: Option<Subject>,
     /// In a list of a router: the name of the region that has raised it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub region: Option<String>,

@@ -81,7 +81,7 @@ fn merge_lists(operation: Operation, lists: Vec<(&str, Value)>, target: &str) ->
         Operation::ListWorkers => paged::merge::<Worker>(lists, ("workers", target), |lists| {
             totals::with_missing_nodes(lists, |lists| totals::concatenate(lists, "workers"))
         }),
-        Operation::ListAlerts => totals::concatenate(lists, "alerts"),
+        Operation::ListAlerts => totals::with_missing_nodes(lists, totals::alerts),
         Operation::ListBudgets => paged::merge::<TenantBalance>(lists, ("budgets", target), limits::budgets),
         // It takes no query.
         Operation::GetTenant => paged::merge::<TenantState>(lists, ("tenants", ""), limits::tenants),
@@ -110,6 +110,18 @@ mod tests {
             let merged = merge_lists(operation, vec![("a", whole), ("b", partial)], "").unwrap();
             assert_eq!(merged["nodes_missing"], json!([3]));
         }
+    }
+
+    #[test]
+    fn deliveries_of_alerts_name_their_region() {
+        let new = json!({"alerts": [], "deliveries": [{"node": 1}], "nodes_missing": [3]});
+        let lists = vec![("a", json!({"alerts": [{"alert": "x"}]})), ("b", new)];
+        let expected = json!({
+            "alerts": [{"alert": "x", "region": "a"}],
+            "deliveries": [{"node": 1, "region": "b"}],
+            "nodes_missing": [3],
+        });
+        assert_eq!(merge_lists(Operation::ListAlerts, lists, ""), Some(expected));
     }
 
     #[test]

@@ -25,6 +25,15 @@ pub(super) fn concatenate(lists: Vec<(&str, Value)>, field: &str) -> Option<Valu
     Some(json!({field: lists?.concat()}))
 }
 
+/// A region of release 0.4 lists no deliveries.
+pub(super) fn alerts(mut lists: Vec<(&str, Value)>) -> Option<Value> {
+    let deliveries: Vec<Value> =
+        lists.iter_mut().filter_map(|(region, list)| items(region, list, "deliveries")).flatten().collect();
+    let mut merged = concatenate(lists, "alerts")?;
+    merged["deliveries"] = deliveries.into();
+    Some(merged)
+}
+
 /// Merges lists, and keeps the nodes that any of them lacks.
 pub(super) fn with_missing_nodes<'a>(
     lists: Vec<(&'a str, Value)>,

@@ -19,6 +19,7 @@
 mod gauge;
 mod parse;
 mod runbook;
+mod subject;
 #[cfg(test)]
 mod tests;
 
@@ -29,6 +30,7 @@ pub use self::{
     gauge::{Gauge, Gauges},
     parse::{RuleConfig, parse},
     runbook::link_runbooks,
+    subject::Subject,
 };
 use crate::{
     Counts, Detail, Indicator, Measured, Objective, Plan, Statistic, Window,

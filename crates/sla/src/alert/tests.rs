@@ -245,3 +245,19 @@ fn invalid_rules_are_rejected_with_what_was_expected() {
     assert!(refused("uptime.p95 > 5ms").contains("uptime.ratio"));
     assert!(refused("api_latency{color=red}.p95 > 5ms").contains("tenant, workflow"));
 }
+
+#[test]
+fn a_rule_names_the_measurements_that_it_judges() {
+    let subject = |when: &str| rule(when).unwrap().subject(at(0));
+    assert!(subject("queue_depth > 1").is_none());
+    let slow = subject("agent_response{workflow=audit}.p95 > 2s over 1h").unwrap();
+    assert_eq!((&*slow.indicator, slow.failures, slow.limit_ms), ("agent_response", false, Some(2_000.0)));
+    assert_eq!((slow.covers.workflow.as_deref(), slow.covers.tenant), (Some("audit"), None));
+    assert_eq!((slow.period.name.as_str(), slow.objective), ("1h", None));
+    let failed = subject("session_completion.failed > 10%").unwrap();
+    assert_eq!((failed.failures, failed.limit_ms), (true, None));
+    assert_eq!(subject("fallback_rate > 30%").unwrap().indicator, "provider_fallback");
+    for rule in burn_rate_rules(&objectives(3)) {
+        assert!(rule.name.starts_with(&rule.subject(at(0)).unwrap().objective.unwrap()), "{}", rule.name);
+    }
+}

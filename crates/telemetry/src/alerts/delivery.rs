@@ -5,7 +5,7 @@ use std::time::Duration;
 use reqwest::{StatusCode, header::HeaderMap};
 use tokio::time::Instant;
 
-use super::{Notifier, signature};
+use super::{Notifier, receivers::Failure, signature};
 use crate::outbound;
 
 /// The longest pause that a webhook can ask for. After a 410, Standard Webhooks would have it disabled, but then one
@@ -23,6 +23,11 @@ impl Notifier {
         if !left.is_zero() {
             return Err(format!("the webhook wants no message for another {left:.0?}"));
         }
+        self.post(id, seconds, body).await.map_err(|failure| failure.reason)
+    }
+
+    /// Like [`Self::deliver`], for a caller that has waited for the end of a pause.
+    pub(super) async fn post(&self, id: &str, seconds: u64, body: String) -> Result<(), Failure> {
         let mut request = self
             .http
             .post(&self.url)
@@ -35,10 +40,11 @@ impl Notifier {
         match request.body(body).send().await {
             Ok(response) if response.status().is_success() => Ok(()),
             Ok(response) => {
-                self.note_refusal(response.status(), response.headers());
-                Err(format!("the webhook returned {}", response.status()))
+                let status = response.status();
+                self.note_refusal(status, response.headers());
+                Err(Failure { status: Some(status), reason: format!("the webhook returned {status}") })
             }
-            Err(error) => Err(outbound::describe(error)),
+            Err(error) => Err(outbound::describe(error).into()),
         }
     }
 

@@ -4,14 +4,14 @@
 //! so that they survive changes of leadership. Notifications are re-sent until the receiver accepts them.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, HashMap},
     sync::Arc,
     time::Duration,
 };
 
 use api::{
     Text,
-    sla::{Alert, AlertList},
+    sla::{Alert, AlertList, Delivery},
 };
 use backon::{BackoffBuilder as _, ExponentialBackoff, ExponentialBuilder};
 use base64::{Engine as _, prelude::BASE64_STANDARD};
@@ -31,6 +31,7 @@ use tokio::{sync::watch, time::Instant};
 
 use self::{
     message::message,
+    receivers::Receivers,
     unrecorded::{Heartbeat, Unrecorded},
 };
 pub use self::{runbooks::RUNBOOKS, unrecorded::HeartbeatOptions};
@@ -38,6 +39,7 @@ use crate::{outbound, sla::Slos};
 
 mod delivery;
 mod message;
+mod receivers;
 mod runbooks;
 mod unrecorded;
 
@@ -70,13 +72,20 @@ pub struct Alerts {
     nodes_down: Mutex<Option<usize>>,
     /// The states that this node has found since it cannot record them; empty while it can.
     unrecorded: Mutex<BTreeMap<String, AlertRow>>,
+    receivers: Mutex<Receivers>,
 }
 
 impl Alerts {
     /// Takes its rules from `slos`. None is evaluated before [`Self::run`].
     #[must_use]
     pub fn new(node: Arc<Node>, slos: Arc<Slos>) -> Self {
-        Self { node, slos, nodes_down: Mutex::default(), unrecorded: Mutex::default() }
+        Self {
+            node,
+            slos,
+            nodes_down: Mutex::default(),
+            unrecorded: Mutex::default(),
+            receivers: Mutex::default(),
+        }
     }
 
     /// Evaluates rules and sends notifications until the node stops.
@@ -90,6 +99,8 @@ impl Alerts {
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let (mut backoff, mut unrecorded) = (Backoff::default(), Unrecorded::default());
         let mut heartbeat = options.heartbeat.map(Heartbeat::new);
+        self.receivers.lock().webhook.is_configured = notifier.is_some();
+        self.receivers.lock().heartbeat.is_configured = heartbeat.is_some();
         loop {
             tokio::select! {
                 _ = tick.tick() => {}
@@ -97,14 +108,18 @@ impl Alerts {
                 _ = stopping.wait_for(|stop| *stop) => return,
             }
             let evaluation = async {
-                if !can_record(&self) {
+                let is_recording = can_record(&self);
+                let leads = is_recording && (leads_standby(&self) || led_group(&self).is_some());
+                self.receivers.lock().webhook.is_sender = leads || !is_recording;
+                self.receivers.lock().heartbeat.is_sender = leads;
+                if !is_recording {
                     unrecorded.evaluate(&self, notifier.as_ref()).await;
                     return;
                 }
                 if leads_standby(&self) {
                     unrecorded.evaluate(&self, notifier.as_ref()).await;
                     if let Some(heartbeat) = &mut heartbeat {
-                        heartbeat.send_if_due().await;
+                        heartbeat.send_if_due(&self).await;
                     }
                     return;
                 }
@@ -120,7 +135,7 @@ impl Alerts {
                     backoff.attempt(notifier.notify(&self, &group)).await;
                 }
                 if let Some(heartbeat) = &mut heartbeat {
-                    heartbeat.send_if_due().await;
+                    heartbeat.send_if_due(&self).await;
                 }
             };
             tokio::select! {
@@ -151,9 +166,18 @@ impl Alerts {
                 resolved_at: row.and_then(|row| row.resolved_at).map(Text),
                 notified: row.is_some_and(|row| row.notified),
                 now: measurements.evaluate(rule).map(|reading| reading.value),
+                evaluated_at: Some(Text(measurements.now)),
+                subject: rule.subject(measurements.now),
             }
         };
-        AlertList { alerts: self.rules().map(shown).collect(), missing_regions: Vec::new() }
+        let alerts = self.rules().map(shown).collect();
+        let Measurements { deliveries, nodes_missing, .. } = measurements;
+        AlertList { alerts, deliveries, nodes_missing, missing_regions: Vec::new() }
+    }
+
+    /// What has become of this node's notifications and heartbeats, as it tells other nodes with its gauges.
+    pub(crate) fn deliveries(&self) -> HashMap<String, f64> {
+        self.receivers.lock().encode()
     }
 
     /// The rules that this region evaluates.
@@ -178,7 +202,8 @@ struct Measurements {
     /// `None` if the ledger cannot be read.
     measured: Option<Measured>,
     gauges: Gauges,
-    nodes_down: usize,
+    nodes_missing: Vec<u64>,
+    deliveries: Vec<Delivery>,
 }
 
 impl Measurements {
@@ -214,7 +239,7 @@ fn led_group(alerts: &Alerts) -> Option<Group> {
 /// Evaluates every rule, and records the changes.
 async fn evaluate(alerts: &Alerts, group: &Group) {
     let measurements = collect(alerts).await;
-    *alerts.nodes_down.lock() = Some(measurements.nodes_down);
+    *alerts.nodes_down.lock() = Some(measurements.nodes_missing.len());
     let rows = rows(group);
     let names: BTreeSet<&str> = alerts.rules().map(|rule| rule.name.as_str()).collect();
     // An alert keeps its state while the ledger cannot be read.
@@ -248,9 +273,13 @@ async fn collect(alerts: &Alerts) -> Measurements {
     let measured = ledger.measure(&plan, None).await;
     let measured =
         measured.inspect_err(|error| tracing::warn!(%error, "cannot read the ledger for alerts")).ok();
-    let (mut gauges, nodes_down) = (ledger.gauges().clone(), ledger.missing().len());
-    gauges.add(Gauge::NodesDown, u32::try_from(nodes_down).map_or(f64::MAX, f64::from));
-    Measurements { now, measured, gauges, nodes_down }
+    let (mut gauges, mut deliveries, nodes_missing) = (Gauges::default(), Vec::new(), ledger.missing());
+    for (node, numbers) in ledger.gauges() {
+        gauges.add_encoded(numbers);
+        deliveries.extend(receivers::decode(*node, numbers));
+    }
+    gauges.add(Gauge::NodesDown, u32::try_from(nodes_missing.len()).map_or(f64::MAX, f64::from));
+    Measurements { now, measured, gauges, nodes_missing, deliveries }
 }
 
 async fn propose(group: &Group, name: &str, change: AlertChange) {
@@ -393,6 +422,9 @@ impl Notifier {
         new: &[(&str, &AlertRow)],
         is_unrecorded: bool,
     ) -> bool {
+        if !self.pause_left().is_zero() {
+            return false;
+        }
         let identity = alerts.node.identity();
         let cluster = format!("{:032x}", identity.cluster);
         let by = is_unrecorded.then(|| identity.node.to_string());
@@ -403,8 +435,14 @@ impl Notifier {
         });
         let id = format!("alert_{}", &Digest(hash.finalize().into()).to_string()[..32]);
         let seconds = alerts.node.clock().wall().0 / 1_000_000;
-        if let Err(reason) = self.deliver(&id, seconds, body).await {
-            tracing::warn!(reason, alerts = new.len(), "cannot send alert notifications; retrying");
+        let result = self.post(&id, seconds, body).await;
+        alerts.receivers.lock().webhook.note(&result, alerts.node.clock().wall());
+        if let Err(failure) = result {
+            tracing::warn!(
+                reason = failure.reason,
+                alerts = new.len(),
+                "cannot send alert notifications; retrying"
+            );
             return false;
         }
         true

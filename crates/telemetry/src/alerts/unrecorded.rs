@@ -10,7 +10,7 @@ use machine::{AlertRow, AlertState};
 use sla::alert::{Reading, Rule};
 use tokio::time::Instant;
 
-use super::{Alerts, Notifier, change, collect};
+use super::{Alerts, Notifier, change, collect, receivers::Failure};
 use crate::outbound;
 
 /// How long recording must fail before a node sends alerts by itself: several elections, so that the loss of a
@@ -175,21 +175,23 @@ impl Heartbeat {
     }
 
     /// Sends a heartbeat if one is due.
-    pub(super) async fn send_if_due(&mut self) {
+    pub(super) async fn send_if_due(&mut self, alerts: &Alerts) {
         if self.last.is_some_and(|last| last.elapsed() < self.options.interval) {
             return;
         }
         self.last = Some(Instant::now());
-        if let Err(error) = self.send().await {
-            tracing::warn!(error, "cannot send the alerting heartbeat");
+        let result = self.send().await;
+        alerts.receivers.lock().heartbeat.note(&result, alerts.node.clock().wall());
+        if let Err(failure) = result {
+            tracing::warn!(error = failure.reason, "cannot send the alerting heartbeat");
         }
     }
 
-    async fn send(&self) -> Result<(), String> {
+    async fn send(&self) -> Result<(), Failure> {
         let request = self.http.clone()?.post(&self.options.url).timeout(HEARTBEAT_TIMEOUT);
         let sent = request.json(&serde_json::json!({})).send().await;
         let sent = sent.and_then(reqwest::Response::error_for_status);
-        sent.map(drop).map_err(outbound::describe)
+        sent.map(drop).map_err(|error| Failure { status: error.status(), reason: outbound::describe(error) })
     }
 }
 

@@ -93,7 +93,9 @@ impl Exporter {
     /// Responds to a node's request for measurements and gauges.
     #[must_use]
     pub fn respond(&self, wanted: &[u8]) -> Bytes {
-        self.slos.respond(wanted, || gauges::read(self))
+        self.slos.respond(wanted, || {
+            gauges::read(self).encode().into_iter().chain(self.alerts.deliveries()).collect()
+        })
     }
 
     /// The current values of this node that alert rules refer to.

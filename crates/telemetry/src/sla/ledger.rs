@@ -1,7 +1,7 @@
 //! Adds up the ledgers of all shards, wherever their replicas are, and what the nodes still hold.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, HashMap},
     ops::Range,
     panic::resume_unwind,
     sync::Arc,
@@ -16,7 +16,7 @@ use machine::{
     ledger::{self, BilledCall, CallCursor},
 };
 use proto::peer::{self, Empty, answer, question};
-use sla::{Maintenance, Measured, Plan, Takeover, Ticks, alert::Gauges, message};
+use sla::{Maintenance, Measured, Plan, Takeover, Ticks, message};
 use storage::View;
 
 use super::{
@@ -39,7 +39,7 @@ pub struct Ledger<'a> {
     pub(super) is_copy: bool,
     /// Nodes that did not respond to every request.
     missing: BTreeSet<NodeId>,
-    gauges: Gauges,
+    gauges: BTreeMap<NodeId, HashMap<String, f64>>,
     sources: Arc<Sources>,
 }
 
@@ -88,10 +88,7 @@ impl Slos {
                 || slots.as_ref().is_some_and(|slots| !slots.includes(*node))
                 || gauges.as_ref().is_some_and(|gauges| !gauges.contains_key(node))
         });
-        let mut all_gauges = Gauges::default();
-        for response in gauges.iter().flat_map(BTreeMap::values) {
-            all_gauges.add_encoded(&response.gauges);
-        }
+        let gauges = gauges.into_iter().flatten().map(|(node, response)| (node, response.gauges)).collect();
         let known = groups.iter().filter(|group| is_known(group));
         let now = known.map(|group| group.standing().now).fold(node.clock().wall(), Timestamp::max);
         let stall = |group: &Group| Some((group.shard(), self.ticker.stalled_since(node, group, now)?));
@@ -101,7 +98,7 @@ impl Slos {
         let unsent = unsent.unwrap_or_default().into_values().collect();
         let (unreachable, maintenance) = (lacks.unreachable(), self.maintenance.clone());
         let sources = Sources { now, groups, unreachable, stalls, maintenance, unsent, slots };
-        Ledger { slos: self, lacks, is_copy, missing, gauges: all_gauges, sources: Arc::new(sources) }
+        Ledger { slos: self, lacks, is_copy, missing, gauges, sources: Arc::new(sources) }
     }
 }
 
@@ -118,8 +115,8 @@ impl Ledger<'_> {
         self.missing.iter().map(|node| node.0).collect()
     }
 
-    /// The gauges of all nodes, after [`Slos::ledger_with_gauges`].
-    pub(crate) fn gauges(&self) -> &Gauges {
+    /// The gauges of each node, after [`Slos::ledger_with_gauges`].
+    pub(crate) fn gauges(&self) -> &BTreeMap<NodeId, HashMap<String, f64>> {
         &self.gauges
     }
 

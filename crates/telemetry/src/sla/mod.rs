@@ -29,11 +29,7 @@ use bytes::Bytes;
 use ids::{NodeId, RegionId, ShardId, Timestamp};
 use machine::Observation;
 use prost::Message as _;
-use sla::{
-    Counters, Indicator, Maintenance, Objective, Sample, SeriesRef,
-    alert::{Gauges, Rule},
-    message,
-};
+use sla::{Counters, Indicator, Maintenance, Objective, Sample, SeriesRef, alert::Rule, message};
 use storage::MetadataEntry;
 
 use self::{leaders::Leaders, release_0_4::NodeSlots, ticks::Ticker, unsent::Unsent};
@@ -220,9 +216,13 @@ impl Slos {
     }
 
     /// Responds to a node's request for gauges, or for the measurements from below feature level 5.
-    pub(crate) fn respond(&self, wanted: &[u8], collect_gauges: impl FnOnce() -> Gauges) -> Bytes {
+    pub(crate) fn respond(
+        &self,
+        wanted: &[u8],
+        collect_gauges: impl FnOnce() -> HashMap<String, f64>,
+    ) -> Bytes {
         let Ok(wanted) = message::Wanted::decode(wanted) else { return Bytes::new() };
-        let gauges = if wanted.gauges { collect_gauges().encode() } else { HashMap::new() };
+        let gauges = if wanted.gauges { collect_gauges() } else { HashMap::new() };
         message::Slots { gauges, ..self.slots.read(&wanted) }.encode_to_vec().into()
     }
 
