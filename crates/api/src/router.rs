@@ -104,6 +104,9 @@ pub struct RegionStatus {
     /// Whether the owner has gone on without its standbys, so that none takes over by itself.
     #[serde(default)]
     pub alone: bool,
+    /// Whether the feature level lets changes wait for another region by default. That also takes a witness.
+    #[serde(default)]
+    pub geo_by_default: bool,
     /// Every cluster that holds the sessions, the owner first.
     #[serde(default)]
     pub copies: Vec<CopyStatus>,

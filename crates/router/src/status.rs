@@ -10,6 +10,7 @@ use api::{
     router::{CopyStatus, RegionList, RegionStatus},
     standby::CopyState,
 };
+use machine::Feature;
 
 use crate::{
     node::{Node, acting, drained, latest_epoch},
@@ -95,6 +96,7 @@ fn region_status(region: &Region, takes_keys: bool) -> RegionStatus {
         takes_keys,
         clusters: answers().filter_map(|activity| activity.clusters).max(),
         alone: acting(&nodes).filter_map(|number| nodes[number].current()).any(|activity| activity.alone),
+        geo_by_default: answers().any(|activity| Feature::World.is_in(activity.feature_level)),
         copies,
     }
 }
@@ -315,7 +317,7 @@ mod tests {
 
     #[test]
     fn the_list_has_what_decides_about_a_takeover() {
-        let alone = node(1, json!({"location": "eu", "clusters": 2, "alone": true}));
+        let alone = node(1, json!({"location": "eu", "clusters": 2, "alone": true, "feature_level": 5}));
         let apart = node(
             1,
             json!({"role": "standby", "state": "following", "location": "us", "witness_unreachable": true}),
@@ -330,6 +332,7 @@ mod tests {
         let found = list(&topology, Some(&*witness.here), None);
         let regions: Vec<_> = found.regions.iter().map(|region| (region.clusters, region.alone)).collect();
         assert_eq!(regions, [(Some(2), true), (Some(3), false)]);
+        assert!(found.regions[0].geo_by_default && !found.regions[1].geo_by_default);
         let copies = found.regions[0].copies.iter().map(|copy| (copy.witness_unreachable, copy.detour));
         assert_eq!(copies.collect::<Vec<_>>(), [(false, false), (true, true)]);
         assert_eq!(json!(found.witness_voters), json!({"r1": 1, "witness": 1}));
