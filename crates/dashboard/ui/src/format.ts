@@ -72,6 +72,8 @@ export function took(from: string, until: string | null): number {
 export function plain(message: string): string {
   return message
     .replace(/(?<=US dollar is reached, with )\d+/, (micros) => usd(Number(micros)))
+    .replace(/\b\d+(?= of \d+ millionths of a US dollar)/g, (micros) => usd(Number(micros)))
+    .replace(/\b\d+(?= of \d+ milliseconds)/g, (duration) => ms(Number(duration)))
     .replace(/\b(\d+) millionths of a US dollar/g, (_, micros) => usd(Number(micros)))
     .replace(/\b(\d+) milliseconds/g, (_, duration) => ms(Number(duration)))
     .replace(/\b\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d+)?Z/g, (at) => time(at));
