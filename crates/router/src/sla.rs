@@ -139,11 +139,12 @@ impl Collected {
             let (message, region) = ("the region does not answer".to_owned(), Some(region.clone()));
             merged.health.add(Reason { state: Condition::Failing, message, region, ..Reason::default() });
         }
-        for Answer { name, report, nodes_missing, .. } in self.regions {
+        for Answer { name, number, report, nodes_missing, .. } in self.regions {
             let Some(report) = report else { continue };
             merged.health.merge(&name, report.health);
             merged.series.extend(report.series);
-            merged.regions.push(RegionLevels { region: name, objectives: report.objectives, nodes_missing });
+            let objectives = report.objectives;
+            merged.regions.push(RegionLevels { region: name, number: number.0, objectives, nodes_missing });
         }
         Ok(merged)
     }

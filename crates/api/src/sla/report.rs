@@ -124,6 +124,9 @@ pub struct ServiceLevels {
 pub struct RegionLevels {
     /// The name of the region.
     pub region: String,
+    /// Its number, by which objectives and series name it.
+    #[serde(default)]
+    pub number: u16,
     /// The result of each objective.
     pub objectives: Vec<Outcome>,
     /// Nodes that did not respond, so that their own measurements are missing.
