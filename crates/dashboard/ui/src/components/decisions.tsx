@@ -2,20 +2,21 @@
 // the value, or the pause, that is shown beside its button.
 
 import type { ComponentChildren, JSX } from 'preact';
-import { useCallback, useEffect, useRef, useState } from 'preact/hooks';
+import { useCallback, useLayoutEffect, useRef, useState } from 'preact/hooks';
 import { useAction } from '../action';
-import { ApiError, may, path, post } from '../api';
+import { ApiError, may, path, post, whoAmI } from '../api';
 import type * as Api from '../api.generated';
 import { count, ms, plural, usd, words } from '../format';
 import { stringify } from '../json';
-import { Form } from './actions';
+import { Ask, Form, Refusal } from './actions';
 import { type Entries, Field, parseField } from './forms';
-import { type Children, Notice, State, Time } from './layout';
+import { type Children, State, Time } from './layout';
+import { type Item, type Place, Slots } from './slots';
 import { Exact, Json, Large, Prose } from './values';
 
-// A click that comes sooner after another card has moved under the pointer was meant for the previous one.
-const MOVED_MS = 1000;
 const CHANGED = 'Nothing was decided: the value is no longer the one that was shown. Read it again.';
+const DECIDED = /has already been decided: "(\w+)",(?: by (.+),)? at (.+)$/;
+const VERBS: Record<string, string> = { approve: 'approved', edit: 'edited and approved', reject: 'rejected' };
 // By the reason of a pause: the field that raises its limit, and how many of that field's units a person's unit has.
 const LIMITS = [
   { reason: 'cost', field: 'cost_microusd', unit: 'US dollars', scale: 1e6, show: usd },
@@ -27,40 +28,42 @@ const LIMITS = [
 
 type Approval = Partial<Api.InboxPage['approvals'][number]> & { session: string; step: string };
 type Paused = NonNullable<Api.InboxPage['paused']>[number];
-// `decide` never fails: the list says what went wrong, even if the card is gone by then.
-type CardProps = {
-  decide: (action: string, body: object) => Promise<void>;
-  failure?: string;
-  about: ComponentChildren;
-};
+type CardProps = Place & { name: string; about: ComponentChildren };
 
 // The name of the tool, if the step is part of its call.
 export const toolOf = (step: string): string | undefined => /#\d+\[\d+\]\.([^/]+)\/[^/]+$/.exec(step)?.[1];
 
-function Card({
-  label,
-  title,
-  state,
-  since,
-  until,
-  about,
-  failure,
-  children,
-}: Children &
-  Omit<CardProps, 'decide'> & {
-    label: string;
-    title: string;
-    state: string;
-    since?: string;
-    until?: string | null;
-  }): JSX.Element {
+// Why the node has refused a decision, in the words of the cards.
+function explain(error: unknown): never {
+  if (!(error instanceof ApiError)) throw error;
+  if (error.code === 'approval_changed') throw new Error(CHANGED);
+  const [, decision = '', who, at] = (error.code === 'already_decided' && DECIDED.exec(error.message)) || [];
+  if (!at) throw error;
+  const earlier = `${VERBS[decision] ?? 'decided'}${who ? ` by ${who}` : ''} at ${at}`;
+  throw new Error(`Your decision did not count: this was already ${earlier}.`);
+}
+
+const decide = (session: string, action: string, body: object, sentence: string): Promise<string> =>
+  post(path`/v1/sessions/${session}/${action}`, body).then(() => sentence, explain);
+
+type FrameProps = Children & {
+  label: string;
+  title: string;
+  state: string;
+  isGone: boolean;
+  since?: string;
+  until?: string | null;
+  about: ComponentChildren;
+};
+
+function Card({ label, title, state, isGone, since, until, about, children }: FrameProps): JSX.Element {
   return (
     <article class="panel decision" aria-label={label}>
       <div class="line">
         <h2>
           <Exact text={title} />
         </h2>
-        <State name={state} tone="wait" />
+        <State name={isGone ? 'no longer listed' : state} tone={isGone ? 'quiet' : 'wait'} />
         <span class="figures">
           {since && (
             <span>
@@ -76,34 +79,65 @@ function Card({
       </div>
       {about}
       {children}
-      <Notice>{failure}</Notice>
     </article>
   );
 }
 
-function Approvers({ role, not_starter: notStarter, count: needed, approved }: Api.Approvers): JSX.Element {
+// What the rule of an approval leaves to the caller.
+function standing(by?: Api.Approvers): { lacksRole: boolean; hasApproved: boolean } {
+  const caller = whoAmI();
+  return {
+    lacksRole: Boolean(caller && by?.role && !caller.roles.includes(by.role)),
+    hasApproved: Boolean(caller && by?.approved.includes(caller.subject)),
+  };
+}
+
+function Approvers({ by }: { by: Api.Approvers }): JSX.Element {
+  const { role, not_starter: notStarter, count: needed, approved } = by;
   return (
     <p class="quiet">
       Needs {plural(needed, 'person', 'people')}
       {role && ` with the role ${role}`}
-      {notStarter && ', not the starter'}.{approved.length > 0 && ` Approved by ${approved.join(', ')}.`}
+      {notStarter && ', not the starter'}.{standing(by).lacksRole && ' You do not have that role.'}
+      {approved.length > 0 && ` Approved by ${approved.join(', ')}.`}
     </p>
   );
 }
 
-function ApprovalCard({ approval, decide, ...card }: CardProps & { approval: Approval }): JSX.Element {
+function ApprovalCard({ approval, name, follow, ...card }: CardProps & { approval: Approval }): JSX.Element {
   const { session, step, digest, value_url: url, by, prompt } = approval;
   // The digest is part of the card's key, so this stays the value that it stands for.
   const [value] = useState(() => approval.value);
-  const [mode, setMode] = useState<'edit' | 'reject'>();
+  const [source] = useState(url);
+  const [mode, setMode] = useState<'edit' | 'reject' | 'back'>();
   // Only what was shown or downloaded in full can be approved.
   const [isRead, setRead] = useState(false);
   const onWhole = useCallback(() => setRead(true), []);
-  const [source] = useState(url);
-  const send = (body: object) => decide('approve', { ...body, step, digest });
-  const back = () => setMode(undefined);
+  // A card with a refusal stays until the user removes it, as a dialog does.
+  const { run, isBusy, error } = useAction(`Approval of ${name}`, { isModal: true });
+  // The button that changes the mode goes away, and would take the focus with it. A key that is still held down must
+  // not approve.
+  const controls = useRef<HTMLDivElement>(null);
+  useLayoutEffect(() => {
+    if (mode) controls.current?.querySelector<HTMLElement>('textarea, input, button:not(.primary)')?.focus();
+  }, [mode]);
+
+  const send = (body: object, sentence: string, isFinal = true) =>
+    follow(decide(session, 'approve', { ...body, step, digest }, `${sentence} ${name}.`), isFinal);
+  const isLast = !by || by.approved.length + 1 >= by.count;
+  const approve = () => send({ decision: 'approve' }, isLast ? 'Approved' : 'Added your approval to', isLast);
+  const edit = async (entries: Entries) =>
+    send({ decision: 'edit', value: parseField('The value', entries.value) }, 'Edited and approved');
+  const reject = ({ reason }: Entries) =>
+    send({ decision: 'reject', reason: reason || 'rejected on the dashboard' }, 'Rejected');
+  const back = () => setMode('back');
   const tool = toolOf(step);
   const text = mode === 'edit' ? stringify(value) : '';
+  const { lacksRole, hasApproved } = standing(by);
+  const hasForm = mode === 'edit' || mode === 'reject';
+  const isOffered = may('sessions.approve') && !lacksRole && !card.isGone;
+  // Several people cannot agree on a value that one of them edits.
+  const isEditable = isRead && !source && (by?.count ?? 1) === 1;
   return (
     <Card
       {...card}
@@ -114,60 +148,72 @@ function ApprovalCard({ approval, decide, ...card }: CardProps & { approval: App
       until={approval.until}
     >
       {prompt && <Prose text={prompt} />}
-      {by && <Approvers {...by} />}
+      {by && <Approvers by={by} />}
       {source ? <Large url={source} onWhole={onWhole} /> : <Json value={value} onWhole={onWhole} />}
-      {mode === 'edit' && (
-        <Form
-          submit="Approve the edited value"
-          onCancel={back}
-          onSubmit={async (entries) => send({ decision: 'edit', value: parseField('The value', entries.value) })}
-        >
-          <Field
-            label="Edited value"
-            name="value"
-            value={text}
-            hint="JSON"
-            rows={Math.min(20, text.split('\n').length + 1)}
-            code
-          />
-        </Form>
-      )}
-      {mode === 'reject' && (
-        <Form
-          danger
-          submit="Reject"
-          onCancel={back}
-          onSubmit={({ reason }) => send({ decision: 'reject', reason: reason || 'rejected on the dashboard' })}
-        >
-          <Field label="Reason" name="reason" hint={tool && 'The model is told, and goes on.'} />
-        </Form>
-      )}
-      {!mode && may('sessions.approve') && (
-        <div class="row">
-          {/* The second click of a double click is no decision. */}
-          {isRead && (
-            <button type="button" class="primary" onClick={({ detail }) => detail > 1 || send({ decision: 'approve' })}>
-              Approve
-            </button>
-          )}
-          {isRead && !source && (
-            <button type="button" onClick={() => setMode('edit')}>
-              Edit
-            </button>
-          )}
-          <button type="button" onClick={() => setMode('reject')}>
-            Reject
-          </button>
-        </div>
-      )}
+      <div ref={controls} hidden={!hasForm && !isOffered && !error}>
+        {mode === 'edit' && (
+          <Form submit="Approve the edited value" subject={`Edit of ${name}`} onClose={back} onSubmit={edit}>
+            <Field
+              label="Edited value"
+              name="value"
+              value={text}
+              hint="JSON"
+              rows={Math.min(20, text.split('\n').length + 1)}
+              code
+            />
+          </Form>
+        )}
+        {mode === 'reject' && (
+          <Form danger submit="Reject" subject={`Rejection of ${name}`} onClose={back} onSubmit={reject}>
+            <Field label="Reason" name="reason" hint={tool && 'The model is told, and goes on.'} />
+          </Form>
+        )}
+        {!hasForm && (
+          <div class="row">
+            {isOffered && isRead && !hasApproved && (
+              <button
+                type="button"
+                class="primary"
+                aria-disabled={isBusy}
+                // The second click of a double click is no decision.
+                onClick={({ detail }) => detail > 1 || run(approve)}
+              >
+                Approve
+              </button>
+            )}
+            {isOffered && isEditable && (
+              <button type="button" disabled={isBusy} onClick={() => setMode('edit')}>
+                Edit
+              </button>
+            )}
+            {isOffered && (
+              <button type="button" disabled={isBusy} onClick={() => setMode('reject')}>
+                Reject
+              </button>
+            )}
+            <Refusal text={error} />
+          </div>
+        )}
+      </div>
     </Card>
   );
+}
+
+type Raise = Record<string, number>;
+
+// The sentence for a session that goes on with `raise` added to its limits.
+export function resumed(raise: Raise, name = 'the session'): string {
+  const added = LIMITS.filter(({ field }) => raise[field]).map(({ field, unit, scale, show }) =>
+    scale === 1 ? `${show(raise[field])} ${unit}` : show(raise[field]),
+  );
+  return `Resumed ${name}${added.length > 0 ? ` with another ${added.join(' and ')}` : ''}.`;
 }
 
 type RaiseProps = {
   // The limits that may have been reached. If there is only one, it has to be raised.
   reasons: string[];
-  onRaise: (raise: Record<string, number>) => Promise<unknown>;
+  // Returns what was done.
+  onRaise: (raise: Raise) => Promise<string>;
   beside?: ComponentChildren;
 };
 
@@ -199,18 +245,18 @@ export function RaiseForm({ reasons, onRaise, beside }: RaiseProps): JSX.Element
   );
 }
 
-function PauseCard({ paused, decide, ...card }: CardProps & { paused: Paused }): JSX.Element {
+function PauseCard({ paused, name, follow, ...card }: CardProps & { paused: Paused }): JSX.Element {
   const { session, pause, reason, spent, limit, usage } = paused;
   // The limit of a budget key is raised like the session's own.
   const reached = LIMITS.find((known) => [known.reason, `key_${known.reason}`].includes(reason));
   const show = reached?.show ?? (reason.includes('cost') ? usd : count);
-  const cancel = may('sessions.cancel') && (
-    <button
-      type="button"
-      onClick={({ detail }) => detail > 1 || decide('cancel', { reason: 'budget refused on the dashboard' })}
-    >
-      Cancel the session
-    </button>
+  const resume = (raise: Raise) => follow(decide(session, 'resume', { pause, raise }, resumed(raise, name)));
+  const end = () =>
+    follow(decide(session, 'cancel', { reason: 'budget refused on the dashboard' }, `Canceled ${name}.`));
+  const cancel = may('sessions.cancel') && !card.isGone && (
+    <Ask danger label="Cancel the session" title={`Cancel ${name}`} onSubmit={end}>
+      <p>It ends for good, and so do its children.</p>
+    </Ask>
   );
   return (
     <Card
@@ -224,80 +270,40 @@ function PauseCard({ paused, decide, ...card }: CardProps & { paused: Paused }):
       <p class="quiet">
         Used in all: {plural(usage.steps, 'step')}, {plural(usage.tokens_in + usage.tokens_out, 'token')},{' '}
         {usd(usage.cost_microusd)}.
-        {!reached && ' It goes on next month, or when an administrator raises the budget of the tenant.'}
+        {reason.startsWith('tenant_') &&
+          ' It goes on next month, or when an administrator raises the budget of the tenant.'}
       </p>
       {reached && may('sessions.resume') ? (
-        <RaiseForm reasons={[reached.reason]} onRaise={(raise) => decide('resume', { pause, raise })} beside={cancel} />
+        <RaiseForm reasons={[reached.reason]} onRaise={resume} beside={cancel} />
       ) : (
-        <div class="row">{cancel}</div>
+        cancel && <div class="row">{cancel}</div>
       )}
     </Card>
   );
 }
 
-// Disables what it holds for a moment whenever that has come to the place of something else.
-function Steady({ place, isReplacement, children }: Children & { place: number; isReplacement: boolean }): JSX.Element {
-  const [steadyAt, setSteadyAt] = useState(isReplacement ? -1 : place);
-  useEffect(() => {
-    const timer = setTimeout(() => setSteadyAt(place), MOVED_MS);
-    return () => clearTimeout(timer);
-  }, [place]);
-  const block = (event: MouseEvent) => {
-    // Keys act on what has the focus, which moves with its card.
-    if (steadyAt === place || event.detail === 0) return;
-    event.stopPropagation();
-    event.preventDefault();
-  };
-  return (
-    <div class={steadyAt === place ? undefined : 'moved'} aria-disabled={steadyAt !== place} onClickCapture={block}>
-      {children}
-    </div>
-  );
-}
-
-type Props = {
+type Props = Children & {
   approvals: Approval[];
   paused: Paused[];
   about?: (entry: { session: string; workflow?: string }) => ComponentChildren;
 };
 
-export function Decisions({ approvals, paused, about }: Props): JSX.Element {
-  const [failure, setFailure] = useState<{ subject: string; title: string; text: string }>();
-  const { run } = useAction();
-  const cardProps = (entry: Approval | Paused, title: string): CardProps => {
-    const subject = `${entry.session} ${title}`;
-    const decide = (action: string, body: object) =>
-      run(async () => {
-        setFailure(undefined);
-        await post(path`/v1/sessions/${entry.session}/${action}`, body).catch((error) => {
-          const hasChanged = error instanceof ApiError && error.code === 'approval_changed';
-          setFailure({ subject, title, text: hasChanged ? CHANGED : error.message });
-        });
-      });
-    return { decide, about: about?.(entry), failure: failure?.subject === subject ? failure.text : undefined };
+// It has to stay mounted when its lists become empty, because a card can outlast its item. `children` follow the cards.
+export function Decisions({ approvals, paused, about, children }: Props): JSX.Element {
+  const sessionName = ({ workflow, session }: Approval | Paused) => `${workflow ?? 'session'} ${session}`;
+  const ofApproval = (approval: Approval): Item => {
+    const { session, step, digest, since } = approval;
+    const tool = toolOf(step);
+    const name = `${tool ? `the call of ${tool}` : `the step ${step}`} in ${sessionName(approval)}`;
+    const card = (place: Place) => (
+      <ApprovalCard {...place} name={name} about={about?.(approval)} approval={approval} />
+    );
+    return { key: `${session} ${step} ${digest} ${since}`, name, since, card };
   };
-  const cards = [
-    ...approvals.map((approval) => {
-      const props = cardProps(approval, approval.step);
-      const key = `${approval.session} ${approval.step} ${approval.digest} ${approval.since}`;
-      return { key, props, card: <ApprovalCard {...props} approval={approval} /> };
-    }),
-    ...paused.map((entry) => {
-      const props = cardProps(entry, 'Budget');
-      return { key: `${entry.session} ${entry.pause}`, props, card: <PauseCard {...props} paused={entry} /> };
-    }),
-  ];
-  const drawn = useRef(0);
-  const before = drawn.current;
-  drawn.current = cards.length;
-  return (
-    <>
-      <Notice>{failure && !cards.some(({ props }) => props.failure) && `${failure.title}: ${failure.text}`}</Notice>
-      {cards.map(({ key, card }, place) => (
-        <Steady key={key} place={place} isReplacement={place < before}>
-          {card}
-        </Steady>
-      ))}
-    </>
-  );
+  const ofPause = (entry: Paused): Item => {
+    const name = sessionName(entry);
+    const card = (place: Place) => <PauseCard {...place} name={name} about={about?.(entry)} paused={entry} />;
+    return { key: `${entry.session} ${entry.pause}`, name, since: entry.since, card };
+  };
+  return <Slots items={[...approvals.map(ofApproval), ...paused.map(ofPause)]}>{children}</Slots>;
 }

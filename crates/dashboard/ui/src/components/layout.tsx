@@ -133,6 +133,15 @@ export function Missing({ what, from }: { what: string; from: Regional[] }): JSX
   );
 }
 
+// Why a page of a list has no rows, unless that is because the whole list has none.
+export function emptyPart(
+  query: URLSearchParams,
+  page: Regional & { next_cursor?: string | null },
+): string | undefined {
+  if (query.has('cursor') || page.next_cursor) return 'This page is empty. Other pages may have more.';
+  return page.missing_regions?.length || page.geo_pending?.length ? 'Nothing else is listed.' : undefined;
+}
+
 export function Pager({ query, next }: { query: URLSearchParams; next?: string | null }): JSX.Element | null {
   if (!query.has('cursor') && !next) return null;
   return (

@@ -4,23 +4,20 @@ import type { JSX } from 'preact';
 import { get, getExact, path, withQuery } from '../api';
 import type { Description, InboxPage } from '../api.generated';
 import { Decisions } from '../components/decisions';
-import { Empty, Head, Missing, Pager } from '../components/layout';
+import { Empty, emptyPart, Head, Missing, Pager } from '../components/layout';
 import { Await } from '../components/loaded';
 import { Labels } from '../components/sessions';
 import { useLoad } from '../load';
 import { type PageProps, sessionLink } from '../location';
 
 const PAGE_SIZE = 20;
+const IS_EMPTY = 'Nothing waits for a person. Steps that need an approval, and sessions at a limit, appear here.';
+const WAS_EMPTY = 'The inbox was empty when it was last read.';
 
 // The labels of a session never change, so they are read once.
 function About({ session, workflow }: { session: string; workflow?: string }): JSX.Element {
-  const { data } = useLoad(
-    ['about', session],
-    (signal) => get<Description>(path`/v1/sessions/${session}/describe`, signal),
-    {
-      once: true,
-    },
-  );
+  const read = (signal: AbortSignal) => get<Description>(path`/v1/sessions/${session}/describe`, signal);
+  const { data } = useLoad(['about', session], read, { once: true });
   return (
     <div class="session one-line">
       <a href={sessionLink(session)}>
@@ -38,16 +35,20 @@ export function Inbox({ query }: PageProps): JSX.Element {
     <>
       <Head title="Inbox" about="Approvals and paused budgets, oldest first." />
       <Await loaded={loaded}>
-        {({ approvals, paused = [], ...page }) => (
+        {(page, isStale) => (
           <>
             <Missing what="approvals" from={[page]} />
             <Decisions
-              approvals={approvals}
-              paused={paused}
+              key={url}
+              approvals={page.approvals}
+              paused={page.paused ?? []}
               about={({ session, workflow }) => <About session={session} workflow={workflow} />}
-            />
-            {approvals.length + paused.length === 0 && <Empty>Nothing waits for a person.</Empty>}
-            <Pager query={query} next={page.next_cursor} />
+            >
+              {page.approvals.length === 0 && !page.paused?.length && (
+                <Empty>{emptyPart(query, page) ?? (isStale ? WAS_EMPTY : IS_EMPTY)}</Empty>
+              )}
+              <Pager query={query} next={page.next_cursor} />
+            </Decisions>
           </>
         )}
       </Await>

@@ -2,26 +2,20 @@
 
 import type { JSX } from 'preact';
 import { useState } from 'preact/hooks';
-import { get, getExact, may, path, post, send, withQuery } from '../api';
+import { get, getExact, may, path, post, Unreachable, withQuery } from '../api';
 import type * as Api from '../api.generated';
-import { Ask } from '../components/actions';
-import { type Entries, Field, parseField, Search } from '../components/forms';
-import { Head, Missing, Notice, Pager, Time } from '../components/layout';
+import { type Entries, Field, Search } from '../components/forms';
+import { emptyPart, Head, Missing, Notice, Pager, Time } from '../components/layout';
 import { Await } from '../components/loaded';
 import { regionColumn, Table } from '../components/table';
-import { Json, Prose } from '../components/values';
-import { bytes, count, ms } from '../format';
-import { stringify } from '../json';
+import { bytes, count, ms, plain, time } from '../format';
 import { useLoad } from '../load';
-import { link, type PageProps } from '../location';
+import { changed, go, link, type PageProps } from '../location';
+import { Deletion, Editor, type OnChange, RecordText } from './records';
 
 const PAGE_SIZE = 50;
 
-type Found = Partial<Omit<Api.RecordMatches, 'records'>> & {
-  records: (Api.Record & { score?: number })[];
-  next_cursor?: string | null;
-};
-type EditorProps = { url: string; record?: Api.Record; onChange: () => void };
+type Row = Api.Record & { score?: number };
 
 export function Namespaces({ query }: PageProps): JSX.Element {
   const url = withQuery('/v1/memory', { cursor: query.get('cursor') });
@@ -29,7 +23,7 @@ export function Namespaces({ query }: PageProps): JSX.Element {
   const life = (duration: number) => (duration ? ms(duration) : 'no limit');
   return (
     <>
-      <Head title="Memory" />
+      <Head title="Memory" about="What agents remember, by namespace." />
       <Await loaded={loaded}>
         {(page) => (
           <>
@@ -37,11 +31,14 @@ export function Namespaces({ query }: PageProps): JSX.Element {
             <div class="panel">
               <Table
                 rows={page.namespaces}
+                keyOf={({ name, region }) => `${name} ${region}`}
                 empty={
-                  <>
-                    No records. A <code>memory</code> step writes one, and so does{' '}
-                    <code>orchestra memory put NAME TEXT</code>.
-                  </>
+                  emptyPart(query, page) ?? (
+                    <>
+                      No records. A <code>memory</code> step writes one, and so does{' '}
+                      <code>orchestra memory put NAME TEXT</code>.
+                    </>
+                  )
                 }
                 columns={[
                   [
@@ -70,115 +67,114 @@ export function Namespaces({ query }: PageProps): JSX.Element {
   );
 }
 
-// The form holds the version that it was opened with, so it never overwrites what an agent has written since.
-function Editor({ url, record, onChange }: EditorProps): JSX.Element {
-  const write = async ({ key, metadata, version }: Entries, { content = record?.content }: Entries) => {
-    // Without it, the namespace would give the record a new life.
-    const expiry = record && { expires_at: record.expires_at ?? 'never' };
-    const fields = {
-      key: record?.key ?? (key || null),
-      content,
-      metadata: parseField('The metadata', metadata || 'null'),
-    };
-    const condition = fields.key ? { if_version: Number(version) } : {};
-    await post(`${url}/records`, { records: [{ ...fields, importance: record?.importance, ...expiry, ...condition }] });
-    onChange();
-  };
+type TableProps = { url: string; records: Row[]; empty: string; onChange?: OnChange };
+
+function RecordTable({ url, records, empty, onChange }: TableProps): JSX.Element {
+  const actions = (record: Api.Record) => (
+    <div class="row">
+      <Editor url={url} record={record} onChange={onChange} />
+      <Deletion url={url} record={record} onChange={onChange} />
+    </div>
+  );
   return (
-    <Ask
-      label={record ? 'Edit' : 'Add a record'}
-      title={record ? `Edit ${record.key}` : 'Add a record'}
-      submit="Save"
-      onSubmit={write}
-    >
-      <Frozen name="version" value={record?.version ?? 0} />
-      {!record && <Field label="Key" name="key" hint="optional" />}
-      <Field label="Content" name="content" value={record?.content} rows={6} required />
-      <Field
-        label="Metadata"
-        name="metadata"
-        value={record?.metadata == null ? '' : stringify(record.metadata)}
-        hint="JSON · optional"
-        rows={3}
-        code
+    <div class="panel">
+      <Table
+        rows={records}
+        keyOf={({ key }) => key}
+        empty={empty}
+        columns={[
+          [
+            'Record',
+            (record) => (
+              <div class="stack tight">
+                <strong>{record.key}</strong>
+                <RecordText {...record} />
+              </div>
+            ),
+            'text',
+          ],
+          records.some((of) => 'score' in of) && ['Score', ({ score }) => Number(score).toFixed(2), 'number'],
+          ['Written', (of) => <Time at={of.written_at} />],
+          ['Expires', (of) => (of.expires_at ? <Time at={of.expires_at} /> : 'never')],
+          may('memory.write') && ['Actions', actions, 'actions'],
+        ]}
       />
-    </Ask>
+    </div>
   );
 }
 
-function Frozen({ name, value }: { name: string; value: number }): JSX.Element {
-  const [first] = useState(value);
-  return <input type="hidden" name={name} value={first} />;
+function Listed({ url, query }: { url: string; query: URLSearchParams }): JSX.Element {
+  const prefix = query.get('prefix');
+  const address = withQuery(`${url}/records`, { prefix, cursor: query.get('cursor'), limit: PAGE_SIZE });
+  const loaded = useLoad(['records', address], (signal) => getExact<Api.RecordPage>(address, signal));
+  const none = prefix ? `No key begins with ${prefix}.` : 'This namespace has no records.';
+  return (
+    <Await loaded={loaded}>
+      {(page) => (
+        <>
+          <RecordTable url={url} records={page.records} empty={emptyPart(query, page) ?? none} />
+          <Pager query={query} next={page.next_cursor} />
+        </>
+      )}
+    </Await>
+  );
+}
+
+// A search may cost a call of a model, so only the user repeats it. Its results follow the user's own changes.
+function Found({ url, query, round }: { url: string; query: URLSearchParams; round: number }): JSX.Element {
+  const body = { text: query.get('text'), prefix: query.get('prefix') ?? '', limit: PAGE_SIZE };
+  // As an error, a failure would be tried again.
+  const search = () => post<Api.RecordMatches>(`${url}/search`, body).catch((error: Error) => error);
+  const loaded = useLoad(['found records', url, body, round], search, { once: true });
+  const [changes, setChanges] = useState(new Map<string, Api.Record | null>());
+  const onChange: OnChange = (key, record) => setChanges((before) => new Map(before).set(key, record));
+  const present = (found: Row) => (changes.get(found.key) === null ? [] : { ...found, ...changes.get(found.key) });
+  return (
+    <Await loaded={loaded}>
+      {(found) =>
+        found instanceof Error ? (
+          <Notice>The search has failed: {found instanceof Unreachable ? 'no answer has come' : found.message}</Notice>
+        ) : (
+          <>
+            <Notice tone="wait">
+              {found.degraded && `Not every record was searched by meaning: ${plain(found.degraded)}`}
+            </Notice>
+            <RecordTable
+              url={url}
+              records={found.records.flatMap(present)}
+              empty="No record matches."
+              onChange={onChange}
+            />
+            <p class="quiet">Found at {time(Number(loaded.readAt))}. Search again for newer results.</p>
+          </>
+        )
+      }
+    </Await>
+  );
 }
 
 export function Records({ name, query }: PageProps): JSX.Element {
   const url = path`/v1/memory/${name}`;
-  const [text, prefix, cursor] = [query.get('text'), query.get('prefix'), query.get('cursor')];
-  const [edits, setEdits] = useState(0);
-  const onChange = () => setEdits(edits + 1);
-  const read = (signal: AbortSignal): Promise<Found> =>
-    text
-      ? post(`${url}/search`, { text, prefix: prefix ?? '', limit: PAGE_SIZE })
-      : getExact(withQuery(`${url}/records`, { prefix, cursor, limit: PAGE_SIZE }), signal);
-  // Each search may cost a call of a model, so it is repeated only after an edit.
-  const loaded = useLoad(['records', `${query} ${text && edits}`], read, { once: Boolean(text) });
-  const actions = (record: Api.Record) => (
-    <div class="row">
-      <Editor url={url} record={record} onChange={onChange} />
-      <Ask
-        danger
-        label="Delete"
-        title={`Delete ${record.key}`}
-        onSubmit={({ version }) =>
-          send('DELETE', withQuery(`${url}/record`, { key: record.key, if_version: version })).then(onChange)
-        }
-      >
-        <Frozen name="version" value={record.version} />
-        <Prose text={record.content} />
-      </Ask>
-    </div>
-  );
+  const [round, setRound] = useState(0);
+  const search = (entries: Entries) => {
+    const isSame = ['text', 'prefix'].every((field) => entries[field] === (query.get(field) ?? ''));
+    if (isSame && entries.text) setRound(round + 1);
+    else go(changed(entries));
+  };
   return (
     <>
       <Head title={name} above={['Memory', link('/memory')]}>
-        {may('memory.write') && <Editor url={url} onChange={onChange} />}
+        {may('memory.write') && <Editor url={url} />}
       </Head>
-      <Search query={query}>
-        <Field label="Text" name="text" type="search" value={text} />
-        <Field label="Key begins with" name="prefix" value={prefix} />
+      <Search query={query} onSearch={search}>
+        <Field label="Text" name="text" type="search" value={query.get('text')} />
+        <Field label="Key begins with" name="prefix" value={query.get('prefix')} />
       </Search>
-      <Await loaded={loaded}>
-        {({ records, degraded, next_cursor: next }) => (
-          <>
-            <Notice tone="wait">{degraded && `Not every record was searched by meaning: ${degraded}`}</Notice>
-            <div class="panel">
-              <Table
-                rows={records}
-                keyOf={({ key }) => key}
-                empty="No record matches."
-                columns={[
-                  [
-                    'Record',
-                    ({ key, content, metadata }) => (
-                      <div class="stack tight">
-                        <strong>{key}</strong>
-                        <Prose text={content} />
-                        {Object.keys(metadata ?? {}).length > 0 && <Json value={metadata} />}
-                      </div>
-                    ),
-                    'text',
-                  ],
-                  Boolean(text) && ['Score', ({ score }) => Number(score).toFixed(2), 'number'],
-                  ['Written', (of) => <Time at={of.written_at} />],
-                  ['Expires', (of) => <Time at={of.expires_at} />],
-                  may('memory.write') && ['Actions', actions, 'actions'],
-                ]}
-              />
-            </div>
-            <Pager query={query} next={next} />
-          </>
-        )}
-      </Await>
+      {query.get('text') ? (
+        <Found key={`${query} ${round}`} url={url} query={query} round={round} />
+      ) : (
+        <Listed url={url} query={query} />
+      )}
     </>
   );
 }

@@ -1,46 +1,61 @@
-// Queues, their workers, and the dead letters: sessions that have failed for good.
+// Queues and their workers.
 
 import type { JSX } from 'preact';
-import { useState } from 'preact/hooks';
-import { get, getLocal, may, path, post, send } from '../api';
+import { get, may, path, send } from '../api';
 import type * as Api from '../api.generated';
-import { Act, Ask } from '../components/actions';
+import { Ask } from '../components/actions';
 import { type Entries, Field } from '../components/forms';
-import { Filter, Head, Meter, Missing, Notice, Pager, Panel, State, Time } from '../components/layout';
+import { Head, Meter, Missing, Notice, Panel, State } from '../components/layout';
 import { Await } from '../components/loaded';
-import { findSessions, SessionName } from '../components/sessions';
 import { regionColumn, Table } from '../components/table';
 import { count, ms, plural } from '../format';
 import { useLoad } from '../load';
-import { changed, type PageProps } from '../location';
-import { nodeNames } from './cluster';
-import { Versions } from './versions';
+import { changed, link, type PageProps } from '../location';
+import { useNodeNames } from '../nodes';
+import { DeadLetters } from './dead-letters';
 
-const LETTERS_MAX = 100;
-const RETRIES_AT_ONCE = 4;
+const LIMIT_MAX = 2 ** 32 - 1;
+const PERIOD_SECONDS_MAX = 86_400;
+
+const getQueues = (signal?: AbortSignal) => get<Api.QueueList>('/v1/queues', signal);
+
+// Whether every node and region has added its workers to a list.
+export const isWhole = (list: { nodes_missing?: number[]; missing_regions?: string[] }): boolean =>
+  !list.nodes_missing?.length && !list.missing_regions?.length;
+
+// Changes only what was edited, so that it does not undo what somebody else has set since the form was opened.
+async function setLimit(queue: string, { limit: tasks, per_ms: seconds }: Entries): Promise<string> {
+  if (tasks === undefined && seconds === undefined) return `Left the limit of the queue ${queue} as it is.`;
+  // A request without a period keeps it, but one without a limit removes that.
+  const present = async () => (await getQueues()).queues.find((of) => of.queue === queue)?.limit ?? null;
+  const limit = tasks === undefined ? await present() : tasks ? Number(tasks) : null;
+  const period = seconds === undefined ? undefined : seconds ? Math.round(1000 * Number(seconds)) : null;
+  if (limit === null && period) throw new Error('A period needs a number of tasks.');
+  await send('PUT', path`/v1/queues/${queue}`, { limit, per_ms: period });
+  if (limit === null) return `Removed the limit of the queue ${queue}.`;
+  if (limit === 0) return `Paused the queue ${queue}.`;
+  return `Limited the queue ${queue} to ${plural(limit, 'task')}${period ? ` per ${ms(period)}` : ''}.`;
+}
 
 function Limit({ queue, limit, per_ms: period }: Api.Queue): JSX.Element {
-  // The request replaces both settings, so a field that was left alone stands for the latest value.
-  const set = (_: Entries, { limit: tasks, seconds }: Entries) =>
-    send('PUT', path`/v1/queues/${queue}`, {
-      limit: tasks === undefined ? limit : tasks ? Number(tasks) : null,
-      per_ms: seconds === undefined ? period : seconds ? Math.round(1000 * Number(seconds)) : null,
-    });
   return (
-    <Ask label="Set limit" title={`Limit of the queue ${queue}`} onSubmit={set}>
+    <Ask label="Set limit" title={`Limit of the queue ${queue}`} onSubmit={(_, edited) => setLimit(queue, edited)}>
       <Field
         label="Tasks at once"
         name="limit"
         type="number"
         step={1}
+        max={LIMIT_MAX}
         value={limit}
         hint="0 pauses the queue; empty for no limit"
       />
       <Field
         label="Period in seconds"
-        name="seconds"
+        name="per_ms"
         type="number"
         step="any"
+        min={1}
+        max={PERIOD_SECONDS_MAX}
         value={period && period / 1000}
         hint="At most that many tasks begin within it; empty for any rate"
       />
@@ -48,109 +63,80 @@ function Limit({ queue, limit, per_ms: period }: Api.Queue): JSX.Element {
   );
 }
 
-function DeadLetters({ query }: { query: URLSearchParams }): JSX.Element {
-  const queue = query.get('queue');
-  const filter = { status: 'failed', failed_queue: queue, cursor: query.get('cursor') };
-  const loaded = useLoad(['dead-letters', String(query)], (signal) => findSessions(filter, LETTERS_MAX, signal));
-  const [ticked, setTicked] = useState<string[]>([]);
-  const [outcome, setOutcome] = useState('');
-  const failed = loaded.data?.sessions ?? [];
-  // The retry of a failed parent goes on with its children.
-  const all = failed.filter(({ parent }) => !failed.some(({ id }) => id === parent)).map(({ id }) => id);
-  const chosen = all.filter((id) => ticked.includes(id));
-  const retry = async () => {
-    const [left, failures] = [[...chosen], [] as string[]];
-    const work = async () => {
-      for (let id = left.shift(); id; id = left.shift()) {
-        await post(path`/v1/sessions/${id}/retry`, {}).catch((error) => failures.push(`${id}: ${error.message}`));
-      }
-    };
-    await Promise.all(Array.from({ length: RETRIES_AT_ONCE }, work));
-    setTicked([]);
-    setOutcome(`Retried ${plural(chosen.length - failures.length, 'session')}.`);
-    if (failures.length > 0) throw new Error(`Could not retry ${count(failures.length)}, such as ${failures[0]}`);
-  };
-  const toggle = (id: string) =>
-    setTicked(ticked.includes(id) ? ticked.filter((other) => other !== id) : [...ticked, id]);
-  const buttons = may('sessions.retry') && all.length > 0 && (
-    <div class="row">
-      <button type="button" onClick={() => setTicked(chosen.length < all.length ? all : [])}>
-        {chosen.length < all.length ? `Select all ${all.length}` : 'Select none'}
-      </button>
-      <Act primary action={retry} disabled={chosen.length === 0}>
-        Retry {chosen.length} selected
-      </Act>
-    </div>
-  );
+// Without `isCounted`, a queue may have workers and tasks that were not counted.
+function QueueState({ of, isCounted }: { of: Api.Queue; isCounted: boolean }): JSX.Element {
+  const versions = [...new Set(Object.values(of.missing_versions ?? {}))];
+  if (of.limit === 0) return <State name="paused" />;
+  if (versions.length > 0)
+    return (
+      <>
+        <State name="stranded sessions" tone="bad" />
+        <small>
+          <a href={link('/versions')}>No worker of version {versions.join(', ')}</a>
+        </small>
+      </>
+    );
+  if (of.workers === 0)
+    return <State name={isCounted ? 'no worker' : 'no worker seen'} tone={of.waiting ? 'bad' : 'quiet'} />;
+  // At a router, the workers may all be in another region than the tasks.
+  if (of.stranded.length > 0) return <State name="stranded sessions" tone="bad" />;
+  return <State name="served" tone={isCounted ? 'good' : 'quiet'} />;
+}
+
+// Says which nodes have not told of their workers.
+export function SilentNodes({ from }: { from: { nodes_missing?: number[] }[] }): JSX.Element {
+  const silent = useNodeNames().list([...new Set(from.flatMap((list) => list.nodes_missing ?? []))]);
+  return <Notice>{silent && `Not responding: ${silent}. The workers and tasks there are missing.`}</Notice>;
+}
+
+function Workers({ workers }: { workers: Api.Worker[] }): JSX.Element {
+  const { name } = useNodeNames(workers.map(({ region }) => region));
   return (
-    <Panel title="Dead letters" aside={buttons}>
-      {queue && (
-        <p>
-          <Filter parameter="queue">Failed in the queue {queue}</Filter>
-        </p>
-      )}
-      <Notice tone="quiet">{outcome}</Notice>
-      <Await loaded={loaded}>
-        {(page) => (
-          <>
-            <Table
-              rows={page.sessions}
-              keyOf={({ id }) => id}
-              empty="No session has failed."
-              columns={[
-                may('sessions.retry') && [
-                  'Select',
-                  ({ id }) =>
-                    all.includes(id) && (
-                      <input
-                        type="checkbox"
-                        aria-label={`Select ${id}`}
-                        checked={ticked.includes(id)}
-                        onChange={() => toggle(id)}
-                      />
-                    ),
-                ],
-                ['Session', (session) => <SessionName {...session} />, 'text'],
-                ['Failed', (session) => <Time at={session.ended_at} />],
-              ]}
-            />
-            <Pager query={query} next={page.next_cursor} />
-          </>
-        )}
-      </Await>
-    </Panel>
+    <Table
+      rows={workers}
+      // Workers choose their names, so several may have the same.
+      keyOf={(of) => String(workers.indexOf(of))}
+      empty={
+        <>
+          No workers. Start one with <code>orchestra run-worker --queue NAME -- COMMAND</code>.
+        </>
+      }
+      columns={[
+        ['Worker', (of) => of.name, 'text'],
+        workers.some((of) => of.version) && ['Version', (of) => of.version, 'text'],
+        regionColumn(workers),
+        ['Queues', (of) => of.queues.join(', '), 'text'],
+        [
+          'Busy',
+          ({ busy, capacity }) => (
+            <span class="share">
+              <Meter share={busy / (capacity || 1)} /> {count(busy)} of {count(capacity)}
+            </span>
+          ),
+        ],
+        ['Last seen', (of) => `${ms(of.silent_ms)} ago`, 'number'],
+        may('cluster.read') && ['Node', (of) => name(of.node, of.region)],
+      ]}
+    />
   );
 }
 
 export function Queues({ query }: PageProps): JSX.Element {
-  const loaded = useLoad(['queues'], (signal) =>
-    Promise.all([
-      get<Api.QueueList>('/v1/queues', signal),
-      get<Api.WorkerList>('/v1/workers', signal),
-      may('cluster.read') ? getLocal<Api.Cluster>('/v1/cluster', signal) : null,
-    ]),
+  const loaded = useLoad(['queues and workers'], (signal) =>
+    Promise.all([getQueues(signal), get<Api.WorkerList>('/v1/workers', signal)]),
   );
-  const state = ({ limit, waiting, workers, missing_versions: missing }: Api.Queue) =>
-    limit === 0 ? (
-      <State name="paused" />
-    ) : missing ? (
-      <State name={`no worker of version ${[...new Set(Object.values(missing))].join(', ')}`} tone="bad" />
-    ) : workers === 0 ? (
-      <State name="no worker" tone={waiting ? 'bad' : 'quiet'} />
-    ) : (
-      <State name="served" tone="good" />
-    );
   return (
     <>
       <Head title="Queues and workers" />
       <Await loaded={loaded}>
-        {([{ queues, ...queueList }, { workers, ...workerList }, cluster]) => (
+        {([{ queues, ...queueList }, { workers, ...workerList }]) => (
           <>
             <Missing what="tasks and workers" from={[queueList, workerList]} />
+            <SilentNodes from={[queueList, workerList]} />
             <Panel title="Queues">
               <Table
                 rows={queues}
-                keyOf={({ queue, region }: Api.Queue & { region?: string }) => `${queue} ${region}`}
+                keyOf={({ queue }) => queue}
                 empty={
                   <>
                     No queues. One appears when a step has <code>{'task: {queue: NAME}'}</code>, or when a worker serves
@@ -159,20 +145,25 @@ export function Queues({ query }: PageProps): JSX.Element {
                 }
                 columns={[
                   ['Queue', ({ queue }) => <strong>{queue}</strong>, 'text'],
-                  regionColumn(queues),
-                  ['State', state],
+                  ['State', (of) => <QueueState of={of} isCounted={isWhole(queueList)} />, 'text'],
                   ['Waiting', (of) => count(of.waiting), 'number'],
                   ['Running', (of) => count(of.running), 'number'],
                   ['Workers', (of) => count(of.workers), 'number'],
                   ['Slots', (of) => count(of.slots), 'number'],
-                  ['Limit', ({ limit, per_ms: period }) => (period ? `${limit} per ${ms(period)}` : limit), 'number'],
+                  [
+                    'Limit',
+                    ({ limit, per_ms: period }) => (period ? `${count(limit)} per ${ms(period)}` : count(limit)),
+                    'number',
+                  ],
                   [
                     'Actions',
                     (of) => (
                       <div class="row">
-                        <a class="button" href={changed({ queue: of.queue })}>
-                          Dead letters
-                        </a>
+                        {may('sessions.read') && (
+                          <a class="button" href={changed({ queue: of.queue })}>
+                            Dead letters
+                          </a>
+                        )}
                         {may('queues.write') && <Limit {...of} />}
                       </div>
                     ),
@@ -182,36 +173,12 @@ export function Queues({ query }: PageProps): JSX.Element {
               />
             </Panel>
             <Panel title="Workers">
-              <Table
-                rows={workers}
-                empty={
-                  <>
-                    No workers. Start one with <code>orchestra run-worker --queue NAME -- COMMAND</code>.
-                  </>
-                }
-                columns={[
-                  ['Worker', (of) => of.name, 'text'],
-                  workers.some((of) => of.version) && ['Version', (of) => of.version, 'text'],
-                  regionColumn(workers),
-                  ['Queues', (of) => of.queues.join(', '), 'text'],
-                  [
-                    'Busy',
-                    ({ busy, capacity }) => (
-                      <span class="share">
-                        <Meter share={busy / (capacity || 1)} /> {busy} of {capacity}
-                      </span>
-                    ),
-                  ],
-                  ['Last seen', (of) => `${ms(of.silent_ms)} ago`, 'number'],
-                  ['Node', (of) => nodeNames(cluster)(of.node)],
-                ]}
-              />
+              <Workers workers={workers} />
             </Panel>
           </>
         )}
       </Await>
-      <Versions />
-      {may('sessions.read') && <DeadLetters query={query} />}
+      {may('sessions.read') && <DeadLetters key={String(query)} query={query} />}
     </>
   );
 }

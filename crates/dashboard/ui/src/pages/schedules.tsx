@@ -4,20 +4,32 @@ import type { JSX } from 'preact';
 import { get, may, path, post, withQuery } from '../api';
 import type { Schedule, ScheduleList } from '../api.generated';
 import { Act } from '../components/actions';
-import { Head, Missing, Pager, State, Time } from '../components/layout';
+import { emptyPart, Head, Missing, Pager, State, Time } from '../components/layout';
 import { Await } from '../components/loaded';
 import { regionColumn, Table } from '../components/table';
-import { count, plural } from '../format';
+import { count, plain, plural } from '../format';
 import { useLoad } from '../load';
 import { go, link, type PageProps, sessionLink, workflowLink } from '../location';
 
 function Actions({ name, paused }: Schedule): JSX.Element {
   const url = path`/v1/schedules/${name}`;
-  const run = async () => go(sessionLink((await post<{ session: string }>(`${url}/run`)).session));
+  const run = async () => {
+    const page = location.hash;
+    const { session } = await post<{ session: string }>(`${url}/run`);
+    // Whoever has gone elsewhere in the meantime stays there.
+    if (may('sessions.read') && page === location.hash) go(sessionLink(session));
+    return `Started a session of the schedule ${name}.`;
+  };
+  const [action, label, done] = paused ? ['resume', 'Resume', 'Resumed'] : ['pause', 'Pause', 'Paused'];
+  const toggle = () => post(`${url}/${action}`).then(() => `${done} the schedule ${name}.`);
   return (
     <div class="row">
-      <Act action={run}>Run now</Act>
-      <Act action={() => post(`${url}/${paused ? 'resume' : 'pause'}`)}>{paused ? 'Resume' : 'Pause'}</Act>
+      <Act action={run} subject={`Run ${name} now`}>
+        Run now
+      </Act>
+      <Act action={toggle} subject={`${label} ${name}`}>
+        {label}
+      </Act>
     </div>
   );
 }
@@ -37,14 +49,15 @@ function Next({ paused, next_slot: next, next_slots: slots = [] }: Schedule): JS
 }
 
 function Last({ name, last_slot: last, started, skipped }: Schedule): JSX.Element {
+  const sessions = plural(started, 'session');
   return (
     <>
       {last && (
         <div>
-          <State name={last.result} /> <Time at={last.at} /> {last.reason}
+          <State name={last.result} /> <Time at={last.at} /> {last.reason && plain(last.reason)}
         </div>
       )}
-      <a href={link('/sessions', { label: `schedule=${name}` })}>{plural(started, 'session')}</a>
+      {may('sessions.read') ? <a href={link('/sessions', { label: `schedule=${name}` })}>{sessions}</a> : sessions}
       {skipped > 0 && `, ${count(skipped)} skipped`}
     </>
   );
@@ -65,9 +78,11 @@ export function Schedules({ query }: PageProps): JSX.Element {
                 rows={page.schedules}
                 keyOf={({ name, region }) => `${name} ${region}`}
                 empty={
-                  <>
-                    No schedules. Add one with <code>orchestra schedules set</code>.
-                  </>
+                  emptyPart(query, page) ?? (
+                    <>
+                      No schedules. Add one with <code>orchestra schedules set</code>.
+                    </>
+                  )
                 }
                 columns={[
                   [
@@ -83,7 +98,12 @@ export function Schedules({ query }: PageProps): JSX.Element {
                     'text',
                   ],
                   regionColumn(page.schedules),
-                  ['Workflow', ({ workflow }) => <a href={workflowLink(workflow)}>{workflow}</a>],
+                  [
+                    'Workflow',
+                    ({ workflow }) =>
+                      may('workflows.read') ? <a href={workflowLink(workflow)}>{workflow}</a> : workflow,
+                    'text',
+                  ],
                   ['Next slots', (of) => <Next {...of} />],
                   ['So far', (of) => <Last {...of} />, 'text'],
                   may('schedules.write') && ['Actions', (of) => <Actions {...of} />, 'actions'],
