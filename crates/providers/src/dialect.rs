@@ -161,7 +161,7 @@ impl Change {
             Self::LowerLimit => "max_tokens was refused, and lowered to 8192",
             Self::LowestLimit => "max_tokens was refused, and lowered to 4096",
             Self::NoUsageOption => "stream_options was refused, and left out",
-            Self::NoStream => "stream was refused, and left out",
+            Self::NoStream => crate::NO_STREAM_NOTE,
             Self::NoStoreOption => "store was refused, and left out",
             Self::NoCacheControl => "cache_control was refused, and left out",
             Self::SystemInPrompt => "the system message was refused, and moved into the prompt",

@@ -69,6 +69,9 @@ pub use supervisor::Supervisor;
 pub use surrogates::mended_json;
 pub use wire::Wire;
 
+/// The adjustment of a call whose vendor does not stream.
+pub const NO_STREAM_NOTE: &str = "stream was refused, and left out";
+
 /// The failure code of a call that was not made, because the store of its secret is unavailable. It is no attempt.
 pub const SECRET_STORE_UNAVAILABLE: &str = "secret_store_unavailable";
 /// How long a step waits at least after that failure.

@@ -282,6 +282,7 @@ async fn model_calls_have_their_content_only_if_the_node_and_the_agent_allow_it(
         let calls = calls.await.unwrap_or_else(|error| panic!("{error}\n{}", node.node.log_tail()));
         let reasons = calls.each_ref().map(|span| span.attributes["gen_ai.response.finish_reasons"].as_str());
         assert_eq!(reasons, ["tool_call", "stop"]);
+        assert_eq!(calls[0].attributes["server.address"], "127.0.0.1");
         let [first, second] = calls.map(|span| {
             ["gen_ai.system_instructions", "gen_ai.input.messages", "gen_ai.output.messages"].map(|name| {
                 span.attributes.get(name).map(|json| serde_json::from_str::<Value>(json).unwrap())

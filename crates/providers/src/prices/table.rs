@@ -27,12 +27,15 @@ pub struct Billing {
 }
 
 impl Billing {
+    /// The id of the provider's vendor, if the table has it.
+    #[must_use]
+    pub fn vendor_id(&self) -> Option<&'static str> {
+        self.vendor.as_deref().map_or_else(|| vendor_at(&self.base_url), vendor_named)
+    }
+
     /// The table's entry for one of the provider's models.
     pub(super) fn entry(&self, model: &str) -> Option<Entry> {
-        let vendor = match &self.vendor {
-            Some(id) => vendor_named(id)?,
-            None => vendor_at(&self.base_url)?,
-        };
+        let vendor = self.vendor_id()?;
         let own = self.settings.models.get(model).map(|model| &model.body);
         let tier = own.into_iter().chain([&self.body]).find_map(|body| body.get("service_tier")?.as_str());
         let mut entries = names(vendor, model).into_iter().map(|name| Entry {

@@ -16,7 +16,7 @@ use service::{
     AgentMemory, Backups, Cache, Cluster, CopyKeys, Queues, Schedules, Sessions, Shards, WaitLimit,
     Workflows, capacity::Capacity, sessions,
 };
-use telemetry::{Alerts, Exporter, Logs, Metrics, SlaOptions, Slos, Traces};
+use telemetry::{Alerts, Exporter, Logs, Metrics, SlaOptions, Slos, Traces, traces::TracedProvider};
 use tokio::sync::watch;
 use workers::{Timeouts, Workers};
 
@@ -225,8 +225,14 @@ pub(super) fn start_traces(
     redactor: &Redactor,
 ) -> Result<Option<Arc<Traces>>, StartError> {
     let (export, _) = config.trace_export().map_err(StartError::Traces)?;
-    let traces = export.map(|export| Traces::new(&export, node, metrics, redactor)).transpose();
-    Ok(traces.map_err(|error| StartError::Traces(format!("[traces]: {error}")))?.map(Arc::new))
+    let Some(export) = export else { return Ok(None) };
+    let traces = Traces::new(&export, node, metrics, redactor)
+        .map_err(|error| StartError::Traces(format!("[traces]: {error}")))?;
+    let providers = config.providers.iter().map(|(name, provider)| {
+        let vendor = provider.billing().vendor_id();
+        (name.clone(), TracedProvider::new(provider.wire.into(), &provider.url(), vendor))
+    });
+    Ok(Some(Arc::new(traces.with_providers(providers.collect()))))
 }
 
 /// The numbers of the regions that a tenant is kept within, by tenant.

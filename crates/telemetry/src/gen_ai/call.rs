@@ -1,7 +1,7 @@
 //! The attributes of a model call's span.
 
 use machine::{Call, Report};
-use providers::Wire;
+use providers::{NO_STREAM_NOTE, Wire};
 use workflow::{Format, Task};
 
 use super::{
@@ -9,9 +9,6 @@ use super::{
     provider::{TracedProvider, well_known},
 };
 use crate::attribute::{Attribute, Value};
-
-/// The adjustment of a call whose vendor does not stream.
-const NO_STREAM_NOTE: &str = "stream was refused, and left out";
 
 /// What a step asks of models.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
