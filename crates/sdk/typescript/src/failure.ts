@@ -127,9 +127,8 @@ function detail(error: unknown): string {
   const share = Math.floor((DETAILS_BYTES_MIN * 0.75) / Math.max(1, causes.length));
   const lines = causes.map((one) => `\nCaused by: ${cut(withCode(one) + (recorded(one) ?? ""), share)}`);
   if (all.length > 1 + CAUSES_MAX) lines.push(`\nCaused by: ${all.length - 1 - CAUSES_MAX} more errors`);
-  // The Vercel AI SDK has it in no message, and it tells a node whether a model has refused a conversation's history.
-  const status = all.map((one) => attempt(() => Object(one).statusCode, undefined)).find(Number.isInteger);
-  if (status !== undefined) lines.push(`\nCaused by: status ${status}`);
+  const status = all.map((one) => attempt(() => statusLine(Object(one)), undefined)).find(Boolean);
+  if (status) lines.push(`\nCaused by: ${status}`);
   const stacks = [error, ...causes]
     .filter((one) => !isTaskFailed(one))
     .flatMap((one) => attempt(() => frames(one), []));
@@ -181,4 +180,10 @@ export function cut(text: string, length: number): string {
   // Not in the middle of a character.
   while (((bytes[end] ?? 0) & 0xc0) === 0x80) end--;
   return bytes.toString("utf8", 0, end);
+}
+
+/** The clients of models have their class or their status in no message. Both tell a node that a history is refused. */
+function statusLine(error: { status?: unknown; statusCode?: unknown }): string | undefined {
+  const status = error.statusCode ?? error.status;
+  return Number.isInteger(status) ? `${cut(String(error.constructor.name), 100)} with status ${status}` : undefined;
 }

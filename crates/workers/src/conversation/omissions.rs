@@ -28,8 +28,8 @@ pub(super) enum Kind {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Omission {
     kind: Kind,
-    /// The numbers of the exchanges.
-    of: Range<u64>,
+    /// The exchanges that it concerns.
+    numbers: Range<u64>,
     is_proven: bool,
 }
 
@@ -43,16 +43,16 @@ impl Omissions {
     }
 
     pub(super) fn has(&self, kind: Kind, exchange: u64) -> bool {
-        self.0.iter().any(|omission| omission.kind == kind && omission.of.contains(&exchange))
+        self.0.iter().any(|omission| omission.kind == kind && omission.numbers.contains(&exchange))
     }
 
     /// What each run of a turn lacks for as long as it is refused, if these are the omissions of the turn before it.
     ///
     /// The last run lacks nothing new. Its failure is the turn's own, and retries have the history.
     pub(super) fn runs(mut self, history: Range<u64>) -> Vec<Self> {
-        self.0.retain_mut(|Omission { of, .. }| {
-            *of = of.start.max(history.start)..of.end.min(history.end);
-            of.start < of.end
+        self.0.retain_mut(|Omission { numbers, .. }| {
+            *numbers = numbers.start.max(history.start)..numbers.end.min(history.end);
+            numbers.start < numbers.end
         });
         self.0.truncate(OMISSIONS_MAX);
         let mut runs = Vec::new();
@@ -79,8 +79,8 @@ impl Omissions {
         let summary = start..start + u64::from(has_summary);
         let with = |exchanges: Range<u64>, summary: Range<u64>| {
             let parts = [(Kind::Exchange, exchanges), (Kind::Summary, summary), (Kind::Details, start..end)];
-            let suspects = parts.into_iter().filter(|(_, of)| !of.is_empty());
-            let suspects = suspects.map(|(kind, of)| Omission { kind, of, is_proven: false });
+            let suspects = parts.into_iter().filter(|(_, numbers)| !numbers.is_empty());
+            let suspects = suspects.map(|(kind, numbers)| Omission { kind, numbers, is_proven: false });
             Self(suspects.chain(self.0.iter().cloned()).collect())
         };
         let Some(&last) = kept.last() else { return vec![with(0..0, summary)] };
@@ -100,12 +100,12 @@ impl Omissions {
 impl Omission {
     /// What is left to find out once the model has refused it, the newer half first.
     fn narrowed(self) -> Vec<Self> {
-        let Range { start, end } = self.of;
+        let Range { start, end } = self.numbers;
         let middle = start.midpoint(end);
         if middle == start {
             return vec![Self { is_proven: true, ..self }];
         }
-        vec![Self { of: middle..end, ..self }, Self { of: start..middle, ..self }]
+        vec![Self { numbers: middle..end, ..self }, Self { numbers: start..middle, ..self }]
     }
 }
 

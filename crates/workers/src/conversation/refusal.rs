@@ -1,17 +1,22 @@
 //! Whether a handler has failed because a model refuses what it was sent.
 //!
-//! The node sees only the text of the error that a vendor's client or a framework has raised. A mistake costs a few
-//! more runs of the handler, so the status of HTTP is enough, unless the handler has ruled out a retry.
+//! The node sees only the text of the error that a vendor's client or a framework has raised. A status of HTTP alone is
+//! not enough: a handler that a bank has refused must not call it more often than its attempts allow.
 
 use machine::{Failure, FailureClass};
 
 /// The codes with which a handler says so itself. They are those of agents.
 const CODES: [&str; 3] = ["model_refused", "answer_withheld", "context_exceeded"];
 /// Errors that say so without a status: those of Bedrock and LiteLLM.
-const REFUSALS: [&str; 3] =
-    ["ValidationException", "ContextWindowExceededError", "ContentPolicyViolationError"];
+const REFUSALS: [&str; 4] = [
+    "(ValidationException) when calling the Converse",
+    "(ValidationException) when calling the InvokeModel",
+    "ContextWindowExceededError",
+    "ContentPolicyViolationError",
+];
 /// Errors of the clients of OpenAI and Anthropic, Pydantic AI, the Vercel AI SDK and Google.
-const MODEL_ERRORS: [&str; 4] = ["BadRequestError", "ModelHTTPError", "AI_APICallError", "INVALID_ARGUMENT"];
+const MODEL_ERRORS: [&str; 5] =
+    ["BadRequestError", "Error code: ", "ModelHTTPError", "AI_APICallError", "INVALID_ARGUMENT"];
 const STATUSES: [&str; 3] = ["400", "413", "422"];
 /// How the word before a status ends.
 const LABELS: [&str; 4] = ["code", "status", "error", "http"];
@@ -27,10 +32,11 @@ fn without_stack(failure: &Failure) -> &str {
 pub(super) fn is_refusal(failure: &Failure) -> bool {
     let text = without_stack(failure);
     let names = |errors: &[&str]| errors.iter().any(|error| text.contains(error));
+    let is_of_model = names(&MODEL_ERRORS) && has_status(text);
     CODES.contains(&failure.code.as_str())
         || match failure.class {
-            FailureClass::Transient => names(&REFUSALS) || has_status(text),
-            FailureClass::Permanent => names(&MODEL_ERRORS) && has_status(text),
+            FailureClass::Transient => is_of_model || names(&REFUSALS),
+            FailureClass::Permanent => is_of_model,
             FailureClass::Limit => false,
         }
 }
@@ -62,10 +68,12 @@ mod tests {
             (Permanent, "no\n\nDetails:\nCaused by BadRequestError: Error code: 400", true),
             (Transient, "ModelHTTPError: status_code: 413, model_name: m", true),
             (Transient, "ClientError: 400 INVALID_ARGUMENT.", true),
-            (Transient, "Error: 400 Invalid image.", true),
-            (Transient, "AI_APICallError: Invalid image.\nCaused by: status 400", true),
+            (Transient, "Error: 400 Invalid image.\nCaused by: BadRequestError with status 400", true),
+            (Transient, "HTTPError: HTTP Error 400: no such account", false),
+            (Transient, "An error occurred (ValidationException) when calling the PutItem operation", false),
+            (Transient, "AI_APICallError: Invalid image.\nCaused by: APICallError with status 400", true),
             (Transient, "An error occurred (ValidationException) when calling the Converse operation", true),
-            (Transient, "AI_APICallError: Overloaded\nCaused by: status 529", false),
+            (Transient, "AI_APICallError: Overloaded\nCaused by: APICallError with status 529", false),
             (Transient, "RateLimitError: Error code: 429 - limit 400", false),
             (Transient, "KeyError: 'a'\n\nDetails:\nTraceback of KeyError:\n  check(status == 400)", false),
             (Permanent, "the bank has answered with status 400", false),
