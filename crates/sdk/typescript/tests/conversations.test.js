@@ -146,7 +146,7 @@ test("a later message withdraws the approval that an earlier one waits for", asy
       if (task.input === "refund") return (await task.ask("Refund?", 20)).decision;
       if (task.input === "cancel") return task.conversation.withdraw(task.conversation.waiting[0]);
       return [task.state.count, task.history.map(({ content }) => content).filter((text) => !text.startsWith("["))];
-    }).stop,
+    }).abort,
   );
   const say = (text) => client.submit({ queue: "payments" }, text, { conversation: "ann+shop@example.com" });
   const [refund, cancel, last] = [await say("refund"), await say("cancel"), await say("look")];
