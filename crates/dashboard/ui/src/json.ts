@@ -14,6 +14,10 @@ export class Literal {
   valueOf(): number {
     return Number(this.text);
   }
+
+  toString(): string {
+    return this.text;
+  }
 }
 
 export type Attachment = { name?: string; type: string; size: number; content?: Blob };
@@ -30,17 +34,56 @@ export function isObject(value: unknown): value is Fields {
 // Controls, characters without a glyph or a direction of their own, and whatever looks like a space but is none.
 export const INVISIBLE = /((?! )[\p{C}\p{Z}\p{Default_Ignorable_Code_Point}\u2800])/u;
 
-// Like `JSON.parse`, but `stringify` and `outline` give every number back as it was written.
+// JavaScript lists the keys that are whole numbers first, and sorted. These objects have theirs in another order.
+const orders = new WeakMap<object, string[]>();
+
+function keysOf(object: object): string[] {
+  const known = orders.get(object)?.filter((key) => Object.hasOwn(object, key));
+  return known ? [...new Set([...known, ...Object.keys(object)])] : Object.keys(object);
+}
+
+function inOrder(entries: [string, unknown][]): Fields {
+  const object = Object.fromEntries(entries);
+  orders.set(
+    object,
+    entries.map(([key]) => key),
+  );
+  return object;
+}
+
+// An object with these keys first.
+export function reordered(value: unknown, first: string[]): unknown {
+  if (!isObject(value)) return value;
+  const keys = new Set([...first.filter((key) => Object.hasOwn(value, key)), ...keysOf(value)]);
+  return inOrder([...keys].map((key) => [key, value[key]]));
+}
+
+// Whether two values are equal, whatever the order of their keys.
+export function isSame(one: unknown, other: unknown): boolean {
+  if (Array.isArray(one) && Array.isArray(other))
+    return one.length === other.length && one.every((item, index) => isSame(item, other[index]));
+  if (!isObject(one) || !isObject(other)) return stringify(one) === stringify(other);
+  const keys = Object.keys(one);
+  const isShared = (key: string) => Object.hasOwn(other, key) && isSame(one[key], other[key]);
+  return keys.length === Object.keys(other).length && keys.every(isShared);
+}
+
+// Like `JSON.parse`, but `stringify` and `outline` give every number back as it was written, and every key in its place.
 export function parse(text: string): unknown {
-  // This also refuses what is not JSON, with the position in the original text.
+  // This also refuses what is not JSON, which the search below relies on.
   const plain = JSON.parse(text);
   const marker = crypto.getRandomValues(new Uint32Array(4)).join('-');
-  const [outside, inside] = [/"|-?\d[\d.eE+-]*/g, /\\.|"/g];
+  const [outside, inside, numberedKey] = [/"|-?\d[\d.eE+-]*/g, /\\.|"/g, /\d+"\s*:/y];
   let [marked, copied] = ['', 0];
   for (let found = outside.exec(text); found; found = outside.exec(text)) {
     const [token] = found;
     if (token === '"') {
       inside.lastIndex = outside.lastIndex;
+      numberedKey.lastIndex = outside.lastIndex;
+      if (numberedKey.test(text)) {
+        marked += text.slice(copied, outside.lastIndex) + marker;
+        copied = outside.lastIndex;
+      }
       while (inside.exec(text)?.[0] !== '"');
       outside.lastIndex = inside.lastIndex;
     } else if (String(Number(token)) !== token) {
@@ -50,7 +93,11 @@ export function parse(text: string): unknown {
   }
   if (copied === 0) return plain;
   const isMarked = (value: unknown): value is string => typeof value === 'string' && value.startsWith(marker);
-  const restore = (_: string, value: unknown) => (isMarked(value) ? new Literal(value.slice(marker.length)) : value);
+  const restore = (_: string, value: unknown) => {
+    if (isMarked(value)) return new Literal(value.slice(marker.length));
+    if (!isObject(value) || !Object.keys(value).some(isMarked)) return value;
+    return inOrder(Object.entries(value).map(([key, item]) => [key.replace(marker, ''), item]));
+  };
   return JSON.parse(marked + text.slice(copied), restore);
 }
 
@@ -65,7 +112,7 @@ function* tokens(value: unknown, asFile?: (fields: Fields) => Attachment | null,
   } else {
     const isArray = Array.isArray(value);
     const fields = value as Fields;
-    const keys = isArray ? value.keys() : Object.keys(value);
+    const keys = isArray ? value.keys() : keysOf(value);
     const file = !isArray && asFile?.(fields);
     if (file && Object.keys(value).length === (file.name === undefined ? 2 : 3)) {
       yield { file };

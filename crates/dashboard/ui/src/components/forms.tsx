@@ -2,7 +2,8 @@
 
 import type { JSX } from 'preact';
 import { useId, useState } from 'preact/hooks';
-import { parse } from '../json';
+import { Literal, parse } from '../json';
+import { mistakeIn } from '../json-mistake';
 import { changed, go } from '../location';
 import type { Children } from './layout';
 
@@ -23,6 +24,8 @@ type FieldProps = {
   rows?: number;
   options?: [value: string, text: string][];
   code?: boolean;
+  // Shows each new `value`, until something is typed.
+  follows?: boolean;
 };
 
 export function Field({
@@ -32,18 +35,20 @@ export function Field({
   rows,
   options,
   code,
+  follows,
   type = 'text',
   step,
   min = step ? 0 : undefined,
   ...rest
 }: FieldProps): JSX.Element {
   const id = useId();
-  const [text, setText] = useState(String(value ?? ''));
+  const [first] = useState(value);
+  const [typed, setTyped] = useState<string>();
   const common = {
     ...rest,
     id,
-    value: text,
-    onInput: ({ currentTarget }: { currentTarget: { value: string } }) => setText(currentTarget.value),
+    value: typed ?? String((follows ? value : first) ?? ''),
+    onInput: ({ currentTarget }: { currentTarget: { value: string } }) => setTyped(currentTarget.value),
     class: code ? 'code' : undefined,
     spellcheck: !code,
     'aria-describedby': hint && `${id}-hint`,
@@ -75,9 +80,17 @@ export function Field({
 export function parseField(label: string, text = ''): unknown {
   try {
     return parse(text);
-  } catch (error) {
-    throw new Error(`${label} is not JSON: ${(error as Error).message}`);
+  } catch {
+    throw new Error(`${label} is not JSON. See ${mistakeIn(text) ?? 'how deeply it is nested'}`);
   }
+}
+
+// Reads a number with all its digits, which a field of the type `number` may round.
+export function parseNumber(label: string, text: string): Literal {
+  const [, sign, whole, fraction = '', power = ''] = /^(?:\+|(-))?(\d*)(\.\d+)?(e[+-]?\d+)?$/i.exec(text.trim()) ?? [];
+  if (!(whole || fraction) || !Number.isFinite(Number(text)))
+    throw new Error(`${label} has to be a number, such as 12 or 0.5.`);
+  return new Literal(`${sign ?? ''}${whole?.replace(/^0+/, '') || 0}${fraction}${power}`);
 }
 
 export const readForm = (form: HTMLFormElement): Entries => Object.fromEntries(new FormData(form)) as Entries;
