@@ -1,14 +1,25 @@
 // A form that is made from the inputs of a workflow.
 
 import type { JSX } from 'preact';
-import { post } from '../api';
-import type { Started, Workflow } from '../api.generated';
+import { useState } from 'preact/hooks';
+import { exchange, get, may, path } from '../api';
+import type { Description, Started, Workflow } from '../api.generated';
 import { stringify } from '../json';
 import { go, sessionLink } from '../location';
 import { Form } from './actions';
-import { type Entries, Field, parseField } from './forms';
+import { type Entries, Field, parseField, parseNumber } from './forms';
+import { Notice } from './layout';
 
 type Input = NonNullable<Workflow['inputs']>[number];
+
+const YES_NO: [string, string][] = [
+  ['false', 'no'],
+  ['true', 'yes'],
+];
+// Stands for the whole input of a workflow that declares none. No declared input has this name.
+const WHOLE: Input = { name: '', type: 'any', required: false, default: {} };
+
+const nameOf = ({ version }: { version?: number }) => (version ? `version ${version}` : 'the built-in workflow');
 
 // The prefix keeps inputs apart from the form's own fields.
 const fieldName = ({ name }: Input) => `input.${name}`;
@@ -19,36 +30,27 @@ function presetOf({ type, default: value }: Input): string {
   return value === undefined ? '' : stringify(value);
 }
 
-function InputField(input: Input): JSX.Element {
+function InputField({ input, isDropped }: { input: Input; isDropped: boolean }): JSX.Element {
   const { name, type, required, description } = input;
   const isJson = ['list', 'object', 'any'].includes(type);
-  const preset = presetOf(input);
-  const hint = [description, isJson ? `${type}, as JSON` : type, !required && 'optional'].filter(Boolean).join(' · ');
-  const common = { label: name, name: fieldName(input), value: preset, hint, required };
-  if (type === 'boolean')
-    return (
-      <Field
-        {...common}
-        value={preset || 'false'}
-        options={[
-          ['false', 'no'],
-          ['true', 'yes'],
-        ]}
-      />
-    );
-  // A field for numbers would round those with many digits.
-  return <Field {...common} rows={isJson || type === 'string' ? 2 : undefined} code={type !== 'string'} />;
+  const kind = type === 'any' ? 'any JSON' : isJson ? `${type}, as JSON` : type;
+  const hint = isDropped
+    ? 'The workflow no longer has this input, so it is not sent.'
+    : [description, kind, !required && 'optional'].filter(Boolean).join(' · ');
+  const common = { label: name || 'Input', name: fieldName(input), hint, required: required && !isDropped };
+  if (type === 'boolean') return <Field {...common} follows value={presetOf(input) || 'false'} options={YES_NO} />;
+  const rows = input === WHOLE ? 4 : isJson || type === 'string' ? 2 : undefined;
+  return <Field {...common} follows value={presetOf(input)} rows={rows} code={type !== 'string'} />;
 }
 
 // An empty field leaves its input to the default, except that a text can be empty.
-function inputOf(inputs: Input[], entries: Entries): object {
-  const given = inputs.flatMap((input) => {
-    const text = entries[fieldName(input)] ?? '';
-    if (text && text === presetOf(input)) return [[input.name, input.default]];
-    if (input.type === 'string') return text || input.default ? [[input.name, text]] : [];
-    return text.trim() ? [[input.name, parseField(input.name, text)]] : [];
-  });
-  return Object.fromEntries(given);
+function given(input: Input, entries: Entries): unknown {
+  const { name, type } = input;
+  const text = entries[fieldName(input)] ?? '';
+  if (text && text === presetOf(input)) return input.default;
+  if (type === 'string') return text;
+  if (!text.trim()) return undefined;
+  return type === 'number' || type === 'integer' ? parseNumber(name, text) : parseField(name || 'The input', text);
 }
 
 function labelsOf(text = ''): Record<string, string> {
@@ -63,20 +65,65 @@ function labelsOf(text = ''): Record<string, string> {
   return Object.fromEntries(pairs);
 }
 
-export function StartForm({ workflow: { name, inputs } }: { workflow: Workflow }): JSX.Element {
+// The node starts the latest version, which may be younger than the form.
+async function checkIsLatest({ name, definition }: Workflow): Promise<void> {
+  const latest = await get<Workflow>(path`/v1/workflows/${name}`);
+  if (latest.definition !== definition)
+    throw new Error(`The workflow has changed to ${nameOf(latest)}. Check the fields, and press Start again.`);
+}
+
+// Which version a session has got, as the end of a sentence. It has started, whether or not that can be read.
+async function versionOf(id: string, shown: Workflow): Promise<string> {
+  if (!may('sessions.read')) return '';
+  const session = await get<Description>(path`/v1/sessions/${id}/describe`).catch(() => undefined);
+  if (!session) return '';
+  return ` with ${nameOf(session)}${session.definition === shown.definition ? '' : `, not ${nameOf(shown)}`}`;
+}
+
+export function StartForm({ workflow }: { workflow: Workflow }): JSX.Element {
+  const { name, definition } = workflow;
+  const inputs = workflow.inputs ?? [WHOLE];
+  const [firstDefinition] = useState(definition);
+  // The inputs into which something was typed, by name.
+  const [typed, setTyped] = useState(new Map<string, Input>());
+  const [started, setStarted] = useState<string>();
+  const dropped = [...typed.values()].filter((old) => !inputs.some((input) => input.name === old.name));
+  const noteTyping = ({ target }: Event) => {
+    const input = inputs.find((known) => fieldName(known) === (target as HTMLInputElement).name);
+    if (input) setTyped((earlier) => new Map(earlier).set(input.name, input));
+  };
   const start = async (entries: Entries) => {
-    const input = inputs ? inputOf(inputs, entries) : parseField('The input', entries.input || 'null');
-    const { id } = await post<Started>('/v1/sessions', { workflow: name, input, labels: labelsOf(entries.labels) });
-    go(sessionLink(id));
+    // Defaults are left to the node, so that a request that is sent again is the same even if they have changed.
+    const sent = inputs.filter((input) => input.required || typed.has(input.name));
+    const input = workflow.inputs
+      ? Object.fromEntries(sent.map((input) => [input.name, given(input, entries)]))
+      : (given(WHOLE, entries) ?? null);
+    const request = { workflow: name, input, labels: labelsOf(entries.labels) };
+    await checkIsLatest(workflow);
+    const { answer, status } = await exchange<Started>('POST', '/v1/sessions', request);
+    const { id } = answer;
+    const outcome = `${status === 200 ? `${id} had already started` : `Started ${id}`}${await versionOf(id, workflow)}.`;
+    if (may('sessions.read')) go(sessionLink(id));
+    else setStarted(id);
+    return outcome;
   };
   return (
-    <Form submit="Start" onSubmit={start}>
-      <div class="inputs">
-        {inputs?.map((input) => <InputField key={input.name} {...input} />) ?? (
-          <Field label="Input" name="input" value="{}" hint="any JSON" rows={4} code />
-        )}
+    <Form submit="Start" subject={`Start ${name}`} onSubmit={start}>
+      <Notice tone="wait">
+        {definition !== firstDefinition &&
+          `The form now shows ${nameOf(workflow)}. What you have typed stays; other fields have its defaults.`}
+      </Notice>
+      <div class="inputs" onInput={noteTyping}>
+        {[...inputs, ...dropped].map((input) => (
+          <InputField key={input.name} input={input} isDropped={dropped.includes(input)} />
+        ))}
         <Field label="Labels" name="labels" hint="key=value, separated by commas · optional" />
       </div>
+      {started && (
+        <p>
+          The last session that you have started: <span class="id">{started}</span>
+        </p>
+      )}
     </Form>
   );
 }

@@ -3,8 +3,9 @@
 import type { JSX } from 'preact';
 import { get, getExact, getWorkflows, may, type Parameters, path, whoAmI, withQuery } from '../api';
 import type * as Api from '../api.generated';
+import { Difference } from '../components/difference';
 import { Graph } from '../components/graph';
-import { Empty, Head, Missing, Notice, Panel, Tabs, Time } from '../components/layout';
+import { Empty, Head, Missing, Panel, Tabs, Time } from '../components/layout';
 import { Await } from '../components/loaded';
 import { CostTotals, getSeries, Outcomes, Percentiles, Windows } from '../components/series';
 import { findSessions, SessionTable } from '../components/sessions';
@@ -15,7 +16,6 @@ import { useLoad } from '../load';
 import { changed, link, type PageProps, workflowLink } from '../location';
 
 const GROUPS_MAX = 1000;
-const DIFF_MS = 1000;
 const VIEWS: [string, string][] = [
   ['', 'Start'],
   ['statistics', 'Statistics'],
@@ -30,26 +30,40 @@ const getWorkflow = (name: string, version: string | number | null, signal: Abor
 const getOwnSeries = (parameters: Parameters, signal: AbortSignal) =>
   getSeries({ ...parameters, tenant: whoAmI()?.tenant }, signal);
 
-async function byWorkflow(indicator: string, window: string, signal: AbortSignal) {
-  const groups = new Map<string, Api.TrendGroup>();
+// The pages of an indicator's figures for each workflow. There are none without the right to read them.
+async function byWorkflow(indicator: string, window: string, signal: AbortSignal): Promise<Api.Trend[]> {
+  const pages: Api.Trend[] = [];
   const parameters = { indicator, window, by: 'workflow', limit: GROUPS_MAX, points: 'false' };
-  for (let offset = may('sla.read') ? 0 : null; offset !== null; ) {
-    const page: Api.Trend = await getOwnSeries({ ...parameters, offset }, signal);
-    for (const group of page.groups) groups.set(group.name, group);
-    offset = page.next_offset ?? null;
-  }
-  return groups;
+  for (let offset = may('sla.read') ? 0 : null; offset !== null; offset = pages.at(-1)?.next_offset ?? null)
+    pages.push(await getOwnSeries({ ...parameters, offset }, signal));
+  return pages;
+}
+
+const groupsOf = (pages: Api.Trend[] = []) =>
+  new Map(pages.flatMap(({ groups }) => groups.map((group) => [group.name, group])));
+
+function FailedShare({ workflow, ran, since }: { workflow: string; ran: Api.TrendGroup; since?: string }): JSX.Element {
+  const share = ran.failed / (ran.n + ran.failed);
+  const href = may('sessions.read')
+    ? link('/sessions', { workflow, status: 'failed', active_since: since })
+    : undefined;
+  return (
+    <a class="bad" href={href}>
+      {share < 0.01 ? '< 1 %' : percent(share, 0)}
+    </a>
+  );
 }
 
 export function Workflows({ query }: PageProps): JSX.Element {
   const window = query.get('window') || '24h';
-  const loaded = useLoad(['workflows', window], (signal) =>
-    Promise.all([
-      getWorkflows(signal),
-      byWorkflow('session_completion', window, signal),
-      byWorkflow('agent_response', window, signal),
-    ]),
+  const loaded = useLoad(['workflows'], getWorkflows);
+  // Read apart, so that the workflows are listed even if their figures are not to be had.
+  const figures = useLoad(['workflow-figures', window], (signal) =>
+    Promise.all([byWorkflow('session_completion', window, signal), byWorkflow('agent_response', window, signal)]),
   );
+  const [ended, answered] = [groupsOf(figures.data?.[0]), groupsOf(figures.data?.[1])];
+  const since = figures.data?.[0][0]?.period?.since;
+  const isMeasured = may('sla.read');
   return (
     <>
       <Head
@@ -60,11 +74,12 @@ export function Workflows({ query }: PageProps): JSX.Element {
           </>
         }
       >
-        <Windows current={window} />
+        {isMeasured && <Windows current={window} />}
       </Head>
       <Await loaded={loaded}>
-        {([workflows, ended, answered]) => (
+        {(workflows) => (
           <div class="panel">
+            <Await loaded={figures}>{(pages) => <Missing what="figures" from={pages.flat()} />}</Await>
             <Table
               rows={workflows.map((workflow) => ({ ...workflow, ran: ended.get(workflow.name) }))}
               keyOf={({ name }) => name}
@@ -80,21 +95,20 @@ export function Workflows({ query }: PageProps): JSX.Element {
                 ],
                 ['Version', ({ version }) => version ?? 'built in'],
                 ['Applied', (workflow) => <Time at={workflow.applied_at} />],
-                ['Sessions', ({ ran }) => ran && count(ran.n + ran.failed), 'number'],
-                [
+                isMeasured && ['Sessions', ({ ran }) => ran && count(ran.n + ran.failed), 'number'],
+                isMeasured && [
                   'Failed',
-                  ({ name, ran }) =>
-                    ran?.failed ? (
-                      <a class="bad" href={link('/sessions', { workflow: name, status: 'failed' })}>
-                        {percent(ran.failed / (ran.n + ran.failed), 0)}
-                      </a>
-                    ) : null,
+                  ({ name, ran }) => (ran?.failed ? <FailedShare workflow={name} ran={ran} since={since} /> : null),
                   'number',
                 ],
-                ['P50', ({ ran }) => ms(ran?.p50), 'number'],
-                ['P95', ({ ran }) => ms(ran?.p95), 'number'],
-                ['Cost', ({ name }) => usd(answered.get(name)?.cost_microusd), 'number'],
-                ['With children', ({ name }) => usd(answered.get(name)?.cost_with_children_microusd), 'number'],
+                isMeasured && ['P50', ({ ran }) => ms(ran?.p50), 'number'],
+                isMeasured && ['P95', ({ ran }) => ms(ran?.p95), 'number'],
+                isMeasured && ['Cost', ({ name }) => usd(answered.get(name)?.cost_microusd), 'number'],
+                isMeasured && [
+                  'With children',
+                  ({ name }) => usd(answered.get(name)?.cost_with_children_microusd),
+                  'number',
+                ],
               ]}
             />
           </div>
@@ -104,70 +118,73 @@ export function Workflows({ query }: PageProps): JSX.Element {
   );
 }
 
-function Statistics({ name: workflow, query }: PageProps): JSX.Element {
-  const window = query.get('window') || '24h';
-  const series = useLoad(['statistics', window], async (signal) => {
+function Figures({ workflow, window }: { workflow: string; window: string }): JSX.Element {
+  const series = useLoad(['workflow-series', workflow, window], (signal) => {
     const read = (indicator: string) => getOwnSeries({ indicator, window, workflow }, signal);
-    return may('sla.read') && Promise.all([read('session_completion'), read('agent_response')]);
+    return Promise.all([read('session_completion'), read('agent_response')]);
   });
-  const latest = useLoad(['statistics'], (signal) => findSessions({ workflow }, 10, signal));
   return (
     <>
       <Windows current={window} />
       <Await loaded={series}>
-        {(found) =>
-          found && (
-            <>
-              <CostTotals cost={found[1].total}>
-                {usd(found[1].total.cost_with_children_microusd)} with children
-              </CostTotals>
-              <div class="halves">
-                <Panel title="Sessions">
-                  <Outcomes series={found[0]} workflow={workflow} />
-                </Panel>
-                <Panel title="Duration">
-                  <Percentiles series={found[0]} />
-                </Panel>
-              </div>
-            </>
-          )
-        }
+        {(found) => (
+          <>
+            <Missing what="figures" from={found} />
+            <CostTotals cost={found[1].total}>
+              {usd(found[1].total.cost_with_children_microusd)} with children
+            </CostTotals>
+            <div class="halves">
+              <Panel title="Sessions">
+                <Outcomes series={found[0]} workflow={workflow} />
+              </Panel>
+              <Panel title="Duration">
+                <Percentiles series={found[0]} />
+              </Panel>
+            </div>
+          </>
+        )}
       </Await>
-      <Panel title="Newest sessions" aside={<a href={link('/sessions', { workflow })}>All its sessions</a>}>
-        <Await loaded={latest}>
-          {({ sessions }) => <SessionTable sessions={sessions} empty="It has not run yet." />}
-        </Await>
-      </Panel>
     </>
   );
 }
 
-function Difference({ name, from, to }: { name: string; from: number; to: Api.Workflow }): JSX.Element {
-  const compare = async (signal: AbortSignal) => {
-    const [{ diffLines }, { source }] = await Promise.all([import('diff'), getWorkflow(name, from, signal)]);
-    return diffLines(source, to.source, { stripTrailingCr: true, timeout: DIFF_MS }) ?? null;
-  };
-  const loaded = useLoad(['difference', `${from} ${to.definition}`], compare, { once: true });
+function Newest({ workflow }: { workflow: string }): JSX.Element {
+  const loaded = useLoad(['workflow-sessions', workflow], (signal) => findSessions({ workflow }, 10, signal));
+  return (
+    <Panel title="Newest sessions" aside={<a href={link('/sessions', { workflow })}>All its sessions</a>}>
+      <Await loaded={loaded}>
+        {(page) => (
+          <>
+            <Missing what="sessions" from={[page]} />
+            <SessionTable
+              sessions={page.sessions}
+              empty={page.next_cursor ? 'None among the latest sessions.' : 'It has no sessions.'}
+            />
+          </>
+        )}
+      </Await>
+    </Panel>
+  );
+}
+
+function Statistics({ name, query }: PageProps): JSX.Element {
+  return (
+    <>
+      {may('sla.read') ? (
+        <Figures workflow={name} window={query.get('window') || '24h'} />
+      ) : (
+        <Empty>Its figures need the right sla.read.</Empty>
+      )}
+      {may('sessions.read') && <Newest workflow={name} />}
+    </>
+  );
+}
+
+function Changes({ from, to }: { from: number; to: Api.Workflow }): JSX.Element {
+  const loaded = useLoad(['workflow', to.name, from], (signal) => getWorkflow(to.name, from, signal), { once: true });
   return (
     <Panel title={`Changes from version ${from} to ${to.version}`}>
-      <Await loaded={loaded}>
-        {(changes) =>
-          changes ? (
-            <pre class="source">
-              {changes.map(({ added, removed, value }, index) => {
-                const [Tag, sign] = added
-                  ? (['ins', '+'] as const)
-                  : removed
-                    ? (['del', '-'] as const)
-                    : (['span', ' '] as const);
-                return <Tag key={index}>{value.replace(/\n$/, '').replace(/^/gm, `${sign} `)}</Tag>;
-              })}
-            </pre>
-          ) : (
-            <Empty>The versions have too little in common to be compared.</Empty>
-          )
-        }
-      </Await>
+      <Await loaded={loaded}>{({ source }) => <Difference before={source} after={to.source} />}</Await>
     </Panel>
   );
 }
@@ -180,9 +197,11 @@ async function getVersionFigures(workflow: string, signal: AbortSignal): Promise
 
 function Versions({ workflow, query }: { workflow: Api.Workflow; query: URLSearchParams }): JSX.Element {
   const { name, version: shown = 0, versions = [] } = workflow;
-  const { data: report, error } = useLoad(['versions', name], async (signal) =>
-    may('sla.read') && versions.length > 0 ? getVersionFigures(name, signal) : undefined,
+  const isMeasured = may('sla.read') && versions.length > 0;
+  const figures = useLoad(['version-figures', name, isMeasured], async (signal) =>
+    isMeasured ? getVersionFigures(name, signal) : null,
   );
+  const report = figures.data;
   const groups = new Map(report?.groups.map((group) => [group.key.version, group]));
   const from = Number(query.get('from')) || versions.find(({ version }) => version < shown)?.version;
   const rows = versions.map((version) => {
@@ -194,11 +213,11 @@ function Versions({ workflow, query }: { workflow: Api.Workflow; query: URLSearc
   const about = report && <span class="quiet">since {utcDay(report.period.since)}; cost without children</span>;
   return (
     <>
-      <Notice>{error && `Cannot load the figures: ${error.message}`}</Notice>
-      <Missing what="sessions" from={[report ?? {}]} />
+      <Await loaded={figures}>{(found) => <Missing what="sessions" from={[found ?? {}]} />}</Await>
       <Panel title="Versions" aside={about}>
         <Table
           rows={rows}
+          keyOf={({ version }) => String(version)}
           empty="A built-in workflow has no versions."
           columns={[
             [
@@ -228,7 +247,7 @@ function Versions({ workflow, query }: { workflow: Api.Workflow; query: URLSearc
         />
         {unversioned > 0 && <p class="quiet">And {plural(unversioned, 'session')} without a recorded version.</p>}
       </Panel>
-      {from && <Difference name={name} from={from} to={workflow} />}
+      {from && <Changes from={from} to={workflow} />}
     </>
   );
 }
@@ -237,7 +256,7 @@ export function WorkflowPage({ name, query }: PageProps): JSX.Element {
   const view = query.get('view') ?? '';
   // The form starts the latest version, so only the other views can show an earlier one.
   const version = view ? query.get('version') : null;
-  const loaded = useLoad(['workflow-page', version ?? ''], (signal) => getWorkflow(name, version, signal));
+  const loaded = useLoad(['workflow-page', name, version], (signal) => getWorkflow(name, version, signal));
   const about = loaded.data && (loaded.data.version ? `Version ${loaded.data.version}` : 'Built in');
   return (
     <>

@@ -7,12 +7,13 @@ import { Act } from '../components/actions';
 import { Graph, type Visit } from '../components/graph';
 import { Meter, Notice, Pager, Panel, Stat, State, Time, toneOf } from '../components/layout';
 import { Await } from '../components/loaded';
+import { briefly } from '../components/sessions';
 import { Table } from '../components/table';
 import { Json, Large } from '../components/values';
 import { count, ms, percent, plural, sum, took, usd, words } from '../format';
 import { useLoad } from '../load';
 import { changed, go, sessionLink } from '../location';
-import { beganAt, type SessionEvent, type SessionStore } from './store';
+import { beganAt, deciderOf, type SessionEvent, type SessionStore } from './store';
 import { Fold } from './turns';
 
 const EVENTS_SHOWN = 100;
@@ -22,8 +23,10 @@ const URGENCY = ['failed', 'running', 'ready', 'backoff', 'waiting', 'canceled',
 type Props = { store: SessionStore; query: URLSearchParams };
 
 // Forks the session after an event, and opens the new session.
-export async function fork({ url }: SessionStore, at: number): Promise<void> {
-  go(sessionLink((await post<Api.Started>(`${url}/fork`, { at })).id));
+async function fork({ url }: SessionStore, at: number): Promise<string> {
+  const { id } = await post<Api.Started>(`${url}/fork`, { at });
+  go(sessionLink(id));
+  return `Forked it after event ${at} as ${id}.`;
 }
 
 export function PathTaken({ store }: Props): JSX.Element {
@@ -38,7 +41,7 @@ export function PathTaken({ store }: Props): JSX.Element {
   }
   return (
     <Panel title="Path taken">
-      <Graph nodes={store.graph} visits={visits} />
+      {store.graph ? <Graph nodes={store.graph} visits={visits} /> : <p class="empty loading">Loading …</p>}
     </Panel>
   );
 }
@@ -64,7 +67,7 @@ export function Profile({ store }: Props): JSX.Element {
               <Stat label="Waiting" value={ms(wait)}>
                 {Object.entries(waits)
                   .sort(([, a], [, b]) => b - a)
-                  .map(([kind, time]) => `${kind} ${ms(time)}`)
+                  .map(([kind, time]) => `${words(kind)} ${ms(time)}`)
                   .join(', ')}
               </Stat>
               {slowest && (
@@ -82,6 +85,8 @@ export function Profile({ store }: Props): JSX.Element {
               <Notice tone="wait">{truncated && 'The session is too large for all of it to be counted.'}</Notice>
               <Table
                 rows={steps}
+                keyOf={({ workflow, step, kind }) => `${workflow} ${step} ${kind}`}
+                empty="No step has begun."
                 columns={[
                   [
                     'Step',
@@ -117,8 +122,9 @@ export function Profile({ store }: Props): JSX.Element {
 }
 
 function summarize({ data }: SessionEvent): string {
-  if (data.error) return `${data.error.code}: ${data.error.message.split('\n', 1)}`;
-  return [data.report?.provider, data.name, data.decision, data.child, data.reason].filter(Boolean).join(', ');
+  if (data.error) return briefly(data.error);
+  const decider = deciderOf(data) && `by ${deciderOf(data)}`;
+  return [data.report?.provider, data.name, data.decision, decider, data.child, data.reason].filter(Boolean).join(', ');
 }
 
 export function Events({ store, query }: Props): JSX.Element {
@@ -138,21 +144,24 @@ export function Events({ store, query }: Props): JSX.Element {
       <Table
         rows={store.events.slice(begin, end).reverse()}
         keyOf={(event) => event.hash}
+        empty={store.events.length === 0 ? <span class="loading">Loading …</span> : 'There are no events here.'}
         columns={[
           ['No.', (event) => event.seq, 'number'],
           ['Time', (event) => <Time at={event.at} />],
           ['Event', (event) => words(event.type)],
           ['Step', (event) => event.step, 'text'],
           ['Details', details, 'text'],
-          may('sessions.fork') && [
-            'Fork',
-            ({ seq }) => (
-              <Act action={() => fork(store, seq)}>
-                Fork<span class="unseen"> after event {seq}</span>
-              </Act>
-            ),
-            'actions',
-          ],
+          // The copy of a trial would call tools for real.
+          may('sessions.fork') &&
+            !store.description?.trial && [
+              'Fork',
+              ({ seq }) => (
+                <Act subject={`Fork after event ${seq}`} action={() => fork(store, seq)}>
+                  Fork<span class="unseen"> after event {seq}</span>
+                </Act>
+              ),
+              'actions',
+            ],
         ]}
       />
       <Pager query={query} next={begin > 0 ? String(begin) : null} />

@@ -1,15 +1,28 @@
 // A session as a conversation: its steps in order, each with what was said and done in it, and children inside.
 
 import type { JSX } from 'preact';
-import { useState } from 'preact/hooks';
-import { withQuery } from '../api';
+import { useMemo, useState } from 'preact/hooks';
+import { getExact, may, path, withQuery } from '../api';
+import type * as Api from '../api.generated';
 import { Empty, Notice, State, Time, toneOf } from '../components/layout';
+import { Await } from '../components/loaded';
 import { Json, Prose, Value } from '../components/values';
 import { count, ms, plural, time, took, usd } from '../format';
-import { isObject } from '../json';
+import { isObject, reordered } from '../json';
+import { useLoad } from '../load';
 import { sessionLink } from '../location';
+import { isNote } from './fork';
 import type { Written } from './live';
-import { beganAt, partName, type SessionEvent, type SessionStore, type Step, stepName, useSession } from './store';
+import {
+  beganAt,
+  deciderOf,
+  partName,
+  type SessionEvent,
+  type SessionStore,
+  type Step,
+  stepName,
+  useSession,
+} from './store';
 import { Failed, Fold, Labelled, Message, ToolCall, ToolUsed, Turn } from './turns';
 
 // How many entries of a list are drawn at first, and how many children are read without being asked for.
@@ -50,7 +63,7 @@ function Child({ id, store, depth }: Scope & { id: string }): JSX.Element {
 }
 
 function Nested({ id, depth }: { id: string; depth: number }): JSX.Element {
-  const [store, { error }] = useSession(id);
+  const [store, loaded] = useSession(id);
   return (
     <>
       <p class="line">
@@ -59,9 +72,9 @@ function Nested({ id, depth }: { id: string; depth: number }): JSX.Element {
           {id}
         </a>
       </p>
-      <Notice>{error?.message}</Notice>
-      {!store.session && !error && <p class="quiet loading">Loading …</p>}
-      <Steps store={store} depth={depth} steps={store.inside(null)} />
+      <Await loaded={{ ...loaded, data: store.session }}>
+        {() => <Steps store={store} depth={depth} steps={store.inside(null)} />}
+      </Await>
     </>
   );
 }
@@ -125,10 +138,9 @@ function Part({ data }: SessionEvent): JSX.Element {
 }
 
 function Decision({ at, data }: SessionEvent): JSX.Element {
-  const { decision = 'approve', subject, by, reason, value, value_url: url } = data;
+  const { decision = 'approve', reason, value, value_url: url } = data;
   const verb = { edit: 'Edited and approved', reject: 'Rejected' }[decision] ?? 'Approved';
-  // Without a subject, `by` is the tenant, which is no person. Only that of a withdrawal has a space.
-  const who = subject || (by?.includes(' ') ? by : '');
+  const who = deciderOf(data);
   return (
     <div class="decided">
       <p class="prose">
@@ -148,8 +160,7 @@ function Happened({ isTerse, ...props }: EventProps & { isTerse?: boolean }): JS
   const { event, store, depth } = props;
   const { type, data } = event;
   if (hasCall(event) && store.call(event.seq) !== null) return <Called {...props} />;
-  // A name that begins with a single `#` is not a user's: it is a note of the SDK to itself.
-  if (type === 'result_saved') return /^#[^#]/.test(data.name ?? '') ? null : <Part {...event} />;
+  if (type === 'result_saved') return isNote(event) ? null : <Part {...event} />;
   if (type === 'approval_requested') {
     return (
       <Message from="question">
@@ -266,6 +277,30 @@ function Steps({ steps, isTerse, ...scope }: Scope & { steps: Step[]; isTerse?: 
   );
 }
 
+// The node stores the defaults of an input behind its other fields, whatever the order of the workflow.
+function Input({ session: { workflow, version, input, input_url: url } }: { session: Api.Session }): JSX.Element {
+  const hasOrder = version !== undefined && isObject(input) && Object.keys(input).length > 1 && may('workflows.read');
+  const read = (signal: AbortSignal) => getExact<Api.Workflow>(path`/v1/workflows/${workflow}`, signal);
+  // Without the workflow, which may have been deleted, the fields stay as they are stored.
+  const { data } = useLoad(['input-order', workflow, hasOrder], async (signal) => (hasOrder ? read(signal) : null), {
+    once: true,
+  });
+  const value = useMemo(() => reordered(input, data?.inputs?.map(({ name }) => name) ?? []), [input, data]);
+  return <Value value={value} url={url} name="input" />;
+}
+
+// What handlers have published with `task.set`.
+function Published({ url }: { url: string }): JSX.Element | null {
+  const loaded = useLoad(['published', url], (signal) => getExact<Api.Published>(`${url}/published`, signal));
+  if (!loaded.error && Object.keys(loaded.data?.values ?? {}).length === 0) return null;
+  return (
+    <section class="panel" aria-label="Published">
+      <h2>Published</h2>
+      <Await loaded={loaded}>{({ values }) => <Json value={values} />}</Await>
+    </section>
+  );
+}
+
 export function Conversation({ store }: { store: SessionStore }): JSX.Element {
   const { session } = store;
   return (
@@ -279,8 +314,9 @@ export function Conversation({ store }: { store: SessionStore }): JSX.Element {
       <div class="stack">
         <section class="panel" aria-label="Input">
           <h2>Input</h2>
-          {session && <Value value={session.input} url={session.input_url} name="input" />}
+          {session && <Input session={session} />}
         </section>
+        {store.steps.some(({ kind }) => kind === 'task') && <Published url={store.url} />}
         {session?.status === 'completed' && (
           <section class="panel" aria-label="Output">
             <h2>Output</h2>

@@ -2,7 +2,7 @@
 // being written.
 
 import { useEffect, useId, useMemo, useState } from 'preact/hooks';
-import { get, getAll, getExact, getLinked, path, withQuery } from '../api';
+import { get, getAll, getExact, getLinked, hasStatus, path, withQuery } from '../api';
 import type * as Api from '../api.generated';
 import { type Loaded, useLoad } from '../load';
 import { LiveText } from './live';
@@ -29,6 +29,11 @@ export type EventData = {
   attempt?: number;
   turn?: number;
   prompt?: string;
+  origin?: string;
+  until?: string | null;
+  signal?: string | null;
+  signal_seq?: number | null;
+  closed?: string[];
 };
 export type SessionEvent = Omit<Api.Event, 'data'> & { data: EventData };
 export type Step = Api.Step & Partial<Api.TimedStep>;
@@ -43,6 +48,16 @@ const STEPS_REST = 4;
 export const hasEnded = ({ status }: { status: string }): boolean =>
   ['completed', 'failed', 'canceled'].includes(status);
 
+// Null if it has been removed.
+export const findSession = (id: string, signal: AbortSignal): Promise<Api.Session | null> =>
+  getLinked<Api.Session>(path`/v1/sessions/${id}`, {}, signal).catch((error) => {
+    if (hasStatus(error, 404)) return null;
+    throw error;
+  });
+
+// It differs between two failures of a session, even if nobody has seen it run in between.
+const stageOf = ({ status, ended_at: ended }: Api.Description) => `${status} ${ended}`;
+
 export class SessionStore {
   description?: Api.Description;
   // Read anew only when the status changes, for the input and the output.
@@ -50,7 +65,7 @@ export class SessionStore {
   // Why the calls of models could not be read. The next refresh tries again.
   callsError?: Error;
   steps: Step[] = [];
-  graph: Api.GraphNode[] = [];
+  graph?: Api.GraphNode[];
   now = Date.now();
   events: SessionEvent[] = [];
   readonly live: LiveText;
@@ -65,6 +80,8 @@ export class SessionStore {
   private readonly wantedCalls = new Set<number>();
   private eventsMax = EVENTS_AT_ONCE;
   private stepsDue = 0;
+  // The stage of the session before its input, its output and its steps were last read.
+  private stage?: string;
   private isReadingCalls = false;
   private drawTimer?: number;
 
@@ -83,6 +100,15 @@ export class SessionStore {
 
   eventsOf(step: Step): SessionEvent[] {
     return this.eventsByStep.get(step.id) ?? [];
+  }
+
+  hasStepsOf(description: Api.Description): boolean {
+    return this.stage === stageOf(description);
+  }
+
+  // Whether the steps and the events are all there, and are those of this description.
+  hasRead(description: Api.Description): boolean {
+    return this.hasStepsOf(description) && this.events.length === description.events;
   }
 
   get hasMoreEvents(): boolean {
@@ -121,8 +147,7 @@ export class SessionStore {
       const rest = await getAll(`${this.url}/describe`, stepsOf, signal, description.next_cursor);
       description.coming = description.coming.concat(rest);
     }
-    const { session } = this;
-    const hasChanged = session?.status !== description.status || session.ended_at !== description.ended_at;
+    const hasChanged = !this.hasStepsOf(description);
     const readSession = async () => {
       this.session = await getLinked<Api.Session>(this.url, {}, signal);
       // It has the first steps without their spans, which for a large session is sooner than with them.
@@ -133,15 +158,15 @@ export class SessionStore {
     if (!hasEnded(description)) this.live.follow();
     const areStepsDue = hasChanged || (!hasEnded(description) && Date.now() >= this.stepsDue);
     this.draw();
-    await Promise.all([
-      hasChanged && readSession(),
-      areStepsDue && this.readSteps(),
-      (!hasEnded(description) || description.events !== this.events.length) && this.readEvents(),
-    ]).catch((error) => {
-      // So that the next round reads everything.
-      this.session = session;
-      throw error;
-    });
+    const readState = async () => {
+      await Promise.all([hasChanged && readSession(), areStepsDue && this.readSteps()]);
+      this.stage = stageOf(description);
+      this.draw();
+    };
+    const areEventsDue = !hasEnded(description) || description.events !== this.events.length;
+    // Both have to end before the next round begins, even if one fails.
+    for (const read of await Promise.allSettled([readState(), areEventsDue && this.readEvents()]))
+      if (read.status === 'rejected') throw read.reason;
     return description;
   }
 
@@ -232,6 +257,9 @@ export function stepName({ id, tool, kind }: Step): string {
   const place = /(\[\d+\]|#\d+)\/[^/]+$/.exec(id)?.[1];
   return place ? `${name} ${place}` : name;
 }
+
+// The person behind a decision. Without a subject, `by` is the tenant; only that of a withdrawal has a space.
+export const deciderOf = ({ subject, by }: EventData): string => subject || (by?.includes(' ') ? by : '');
 
 // The part of a tool's call has the id of the call after its name, and any part may have a number there.
 export function partName(name: string, kind?: string): string {

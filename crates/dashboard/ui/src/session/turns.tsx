@@ -4,8 +4,9 @@ import type { ComponentChildren, JSX } from 'preact';
 import { useState } from 'preact/hooks';
 import type { CallRequest, Failure, ModelCall, ToolUse } from '../api.generated';
 import { type Children, State } from '../components/layout';
+import { messageOf } from '../components/sessions';
 import { Json, Large, Prose, Text } from '../components/values';
-import { caveats, count, ms, plural, sum, usd } from '../format';
+import { caveats, count, ms, plural, sum, usd, words } from '../format';
 import { type Block, blocksOf } from './messages';
 
 // What the node puts in the middle of a long text.
@@ -50,7 +51,7 @@ export function Message({
 
 // The further lines of a message, such as a traceback, are folded unless it is `whole`.
 export function Failed({ error, whole, children }: Children & { error: Failure; whole?: boolean }): JSX.Element {
-  const [first, ...rest] = error.message.trim().split('\n');
+  const [first, ...rest] = messageOf(error).split('\n');
   return (
     <div class="failure">
       <p class="prose">
@@ -212,8 +213,8 @@ export function Turn({ call, wholeUrl, saved, children }: TurnProps): JSX.Elemen
         {isRaw && <Json value={call} mayBeShortened />}
         {fallbacks.map(({ provider, model, latency_ms: latency, error, charge }) => (
           <p key={provider + model} class="notice wait">
-            Fell back from {provider}/{model} after {ms(latency)}
-            {charge?.cost_microusd ? ` and ${usd(charge.cost_microusd)}` : ''}: {error?.code}
+            Fell back from {provider}/{model} after {ms(Number(latency))}
+            {charge?.cost_microusd ? ` and ${usd(charge.cost_microusd)}` : ''}: {words(error?.code ?? '')}
           </p>
         ))}
         {call.reasoning && <BlockText kind="reasoning" text={call.reasoning} />}

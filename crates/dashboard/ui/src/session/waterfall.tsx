@@ -5,7 +5,7 @@ import { useEffect, useMemo, useRef, useState } from 'preact/hooks';
 import type { Span } from '../api.generated';
 import { Empty, Panel, Tabs, Time, toneOf } from '../components/layout';
 import { Table } from '../components/table';
-import { caveats, count, ms, plural, usd } from '../format';
+import { caveats, count, ms, plural, usd, words } from '../format';
 import { changed } from '../location';
 import { Entry } from './conversation';
 import { beganAt, partName, type SessionStore, type Step, stepName } from './store';
@@ -13,6 +13,7 @@ import { beganAt, partName, type SessionStore, type Step, stepName } from './sto
 // As in the style sheet.
 const ROW_PX = 32;
 const ROWS_DRAWN = 40;
+const SPANS_SHOWN = 100;
 const INDENT_MAX = 6;
 const TICKS = [0, 0.25, 0.5, 0.75];
 const LEGEND = { work: 'work', model: 'model', failed: 'failed attempt', wait: 'waiting', queue: 'in a queue' };
@@ -24,13 +25,14 @@ const timeOf = (at: string | null | undefined, now: number) => (at ? Date.parse(
 
 function barsOfSpan(span: Span, now: number): Bar[] {
   const [from, to] = [Date.parse(span.from), timeOf(span.to, now)];
-  const title = `${span.kind}, ${ms(to - from)}${span.error ? `: ${span.error.code}` : ''}`;
+  const title = `${span.kind}, ${ms(to - from)}${span.error ? `: ${words(span.error.code)}` : ''}`;
   if (span.kind === 'interrupted') return [{ kind: 'failed', from, to, title }];
   if (span.kind !== 'work') return [{ kind: span.kind === 'queue' ? 'queue' : 'wait', from, to, title }];
   const bars: Bar[] = [{ kind: span.error ? 'failed' : span.calls?.length ? 'model' : 'work', from, to, title }];
   let at = from;
   for (const { provider, latency_ms: latency, error } of span.calls ?? []) {
-    if (error) bars.push({ kind: 'failed', from: at, to: Math.min(to, at + latency), title: `${provider}: ${error}` });
+    if (error)
+      bars.push({ kind: 'failed', from: at, to: Math.min(to, at + latency), title: `${provider}: ${words(error)}` });
     at += latency;
   }
   return bars;
@@ -69,14 +71,18 @@ function rowsOf(store: SessionStore, parent: Step | null, depth: number): Row[] 
 }
 
 function Attempts({ step, now }: { step: Step; now: number }): JSX.Element {
+  const { spans = [] } = step;
   const models = ({ calls }: Span) =>
     calls?.map(({ provider, model, error, charge }) => {
-      const notes = [error, charge && usd(charge.cost_microusd), ...caveats(charge)].filter(Boolean).join(', ');
+      const notes = [error && words(error), charge && usd(charge.cost_microusd), ...caveats(charge)]
+        .filter(Boolean)
+        .join(', ');
       return `${provider}/${model}${notes && ` (${notes})`}`;
     });
   return (
     <Table
-      rows={(step.spans ?? []).slice(-100)}
+      rows={spans.map((span, place) => ({ ...span, place })).slice(-SPANS_SHOWN)}
+      keyOf={({ place }) => String(place)}
       empty="This step has no attempts or waits of its own."
       columns={[
         ['Span', (span) => (span.attempt ? `${span.kind}, attempt ${span.attempt}` : span.kind)],
@@ -84,7 +90,7 @@ function Attempts({ step, now }: { step: Step; now: number }): JSX.Element {
         ['Took', (span) => ms(timeOf(span.to, now) - Date.parse(span.from)), 'number'],
         ['Models', (span) => models(span)?.join(' → '), 'text'],
         ['Cost', (span) => usd(span.cost_microusd), 'number'],
-        ['Error', (span) => span.error?.code],
+        ['Error', (span) => span.error && words(span.error.code)],
       ]}
     />
   );
@@ -190,6 +196,7 @@ export function Waterfall({ store, query }: { store: SessionStore; query: URLSea
       {selected && (
         <Panel title={`Step ${selected.id}`} aside={<a href={changed({ step: null })}>Close</a>}>
           <Attempts step={selected} now={store.now} />
+          {(selected.spans?.length ?? 0) > SPANS_SHOWN && <p class="quiet">Only the last {SPANS_SHOWN} are listed.</p>}
           <div class="entries">
             <Entry key={selected.ref} store={store} depth={0} step={selected} />
           </div>
