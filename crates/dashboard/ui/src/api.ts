@@ -25,12 +25,22 @@ export class Unreachable extends Error {}
 const SEND_TIMEOUT_MS = 120_000;
 // How long a page waits for the region of its router. The router itself would wait for a takeover.
 const LOCAL_TIMEOUT_MS = 2000;
+// How long the node may take to say who the caller is, until it counts as unreachable.
+const STATUS_TIMEOUT_MS = 4000;
+// How long an urgent request may be late before it is sent a second time.
+const HEDGE_MS = 700;
 const TOKEN = 'orchestra-token';
+// The rights that a suspended tenant has, and cannot use.
+const SUSPENDED_RIGHTS = [
+  ...['start', 'signal', 'retry', 'fork', 'score', 'approve', 'resume', 'import'].map((verb) => `sessions.${verb}`),
+  ...['workflows.apply', 'schedules.write', 'conversations.delete', 'memory.write', 'queues.write', 'cache.clear'],
+];
 
 let token = sessionStorage.getItem(TOKEN) ?? '';
 let throughRouter = false;
-let probe: Promise<unknown> | undefined;
 let caller: CallerStatus | null = null;
+// Set while the node refuses the token. Reads wait for the next one: the node limits the failures of an address.
+let lockout: { error: Error; over: PromiseWithResolvers<void> } | undefined;
 
 export const hasStatus = (error: unknown, status: number): boolean =>
   error instanceof ApiError && error.status === status;
@@ -41,15 +51,17 @@ export const hasToken = (): boolean => token !== '';
 export const pause = (milliseconds: number): Promise<void> =>
   new Promise((resolve) => setTimeout(resolve, milliseconds));
 
-export function setToken(value: string): void {
-  token = value;
-  sessionStorage.setItem(TOKEN, value);
-}
-
 // Uses a token only until the page is closed or reloaded.
 export function holdToken(value: string): void {
   token = value;
   sessionStorage.removeItem(TOKEN);
+  lockout?.over.resolve();
+  lockout = undefined;
+}
+
+export function setToken(value: string): void {
+  holdToken(value);
+  sessionStorage.setItem(TOKEN, value);
 }
 
 // A template for paths, which encodes what is inserted.
@@ -65,8 +77,11 @@ export function withQuery(base: string, parameters: Parameters): string {
   return given.length ? `${base}?${new URLSearchParams(given)}` : base;
 }
 
-async function request(url: string, init: RequestInit = {}): Promise<Response> {
-  const headers = { ...init.headers, ...(token && { authorization: `Bearer ${token}` }) };
+// `candidate` is a token to try in the place of the one in use.
+async function request(url: string, init: RequestInit = {}, candidate?: string): Promise<Response> {
+  if (!init.method && candidate === undefined) await lockout?.over.promise;
+  const bearer = candidate ?? token;
+  const headers = { ...init.headers, ...(bearer && { authorization: `Bearer ${bearer}` }) };
   // The path is made relative, because a proxy may serve the page below a prefix.
   const response = await fetch(url.replace(/^\//, ''), { ...init, headers }).catch((error) => {
     throw error.name === 'AbortError' ? error : new Unreachable('the node does not answer');
@@ -75,7 +90,7 @@ async function request(url: string, init: RequestInit = {}): Promise<Response> {
   if (response.ok) return response;
   const problem = await response.json().catch(() => ({}));
   throughRouter ||= problem.code === 'region_unavailable';
-  if (response.status === 401) dispatchEvent(new Event('unauthenticated'));
+  if (response.status === 401 && candidate === undefined) dispatchEvent(new Event('unauthenticated'));
   const message = problem.detail ?? problem.title ?? `the node returned ${response.status}`;
   // A position in a body that this page has written means nothing to its user.
   throw new ApiError(plain(message.replace(/ at line \d+ column \d+$/, '')), response.status, problem.code);
@@ -115,20 +130,29 @@ export function getLinked<T>(base: string, parameters: Parameters, signal?: Abor
   return getExact<T>(withQuery(base, { ...parameters, links: true }), signal);
 }
 
-// Whether a router serves this page, as far as responses have told. A router answers the probe by itself, and names the
-// nearest region.
-export async function isRouted(): Promise<boolean> {
-  probe ??= get('/health/live').catch(() => {});
-  await probe;
-  return throughRouter;
+// Whether a router serves this page. It names the nearest region in every response, so this is known after sign-in.
+export const isRouted = (): boolean => throughRouter;
+
+// For what must arrive while other requests hang, as they do without a quorum. Six of those take up all connections
+// that a browser makes to a node, but it keeps further ones for requests without cookies and certificates. Such a
+// request may be refused for that lack, so only its success counts.
+async function getUrgent<T>(url: string, signal: AbortSignal, region?: string, candidate?: string): Promise<T> {
+  const answered = new AbortController();
+  const headers: HeadersInit = region ? { 'orchestra-region': region } : {};
+  const init = { headers, signal: AbortSignal.any([signal, answered.signal]), cache: 'no-store' } as const;
+  const ask = async (credentials?: 'omit'): Promise<T> =>
+    (await request(url, { ...init, credentials }, candidate)).json();
+  const first = ask();
+  const second = pause(HEDGE_MS).then(() => (init.signal.aborted ? first : ask('omit').catch(() => first)));
+  return Promise.race([first, second]).finally(() => answered.abort());
 }
 
-// For what a router asks of one region alone, by default its own. Returns null if that fails, so that a page can show
-// the rest.
+// For what a router asks of one region alone, by default its own. Returns null if that region does not answer, so that
+// a page can show the rest.
 export async function getLocal<T>(url: string, signal: AbortSignal, region?: string): Promise<T | null> {
-  const limited = (await isRouted()) ? AbortSignal.any([signal, AbortSignal.timeout(LOCAL_TIMEOUT_MS)]) : signal;
+  const limited = throughRouter ? AbortSignal.any([signal, AbortSignal.timeout(LOCAL_TIMEOUT_MS)]) : signal;
   try {
-    return await get<T>(url, limited, region);
+    return await getUrgent<T>(url, limited, region);
   } catch (error) {
     if (!throughRouter || hasStatus(error, 401) || signal.aborted) throw error;
     return null;
@@ -140,7 +164,11 @@ export async function getLocal<T>(url: string, signal: AbortSignal, region?: str
 const unanswered = new Map<string, string>();
 addEventListener('hashchange', () => unanswered.clear());
 
-export async function send<T>(method: 'POST' | 'PUT' | 'DELETE', url: string, value?: unknown): Promise<T> {
+type Method = 'POST' | 'PUT' | 'DELETE';
+type Answered<T> = { answer: T; status: number };
+
+// Like `send`, with the status, which tells a new session from one that the same request has started before.
+export async function exchange<T>(method: Method, url: string, value?: unknown): Promise<Answered<T>> {
   const body = value === undefined ? undefined : stringify(value);
   const identity = `${method} ${url} ${body}`;
   const key = unanswered.get(identity) ?? `dashboard-${crypto.getRandomValues(new Uint32Array(4)).join('-')}`;
@@ -150,7 +178,7 @@ export async function send<T>(method: 'POST' | 'PUT' | 'DELETE', url: string, va
     const response = await request(url, { method, headers, body, signal: AbortSignal.timeout(SEND_TIMEOUT_MS) });
     const answer = parse(await response.text()) as T;
     unanswered.delete(identity);
-    return answer;
+    return { answer, status: response.status };
   } catch (error) {
     if (isRefusal(error)) unanswered.delete(identity);
     if (error instanceof ApiError) throw error;
@@ -158,21 +186,52 @@ export async function send<T>(method: 'POST' | 'PUT' | 'DELETE', url: string, va
   }
 }
 
+export const send = async <T>(method: Method, url: string, value?: unknown): Promise<T> =>
+  (await exchange<T>(method, url, value)).answer;
+
 export const post = <T>(url: string, body?: unknown): Promise<T> => send<T>('POST', url, body);
 
-// Learns who the caller is. Fails only if the caller has to sign in.
-export async function identify(): Promise<void> {
-  caller = await getLocal<CallerStatus>('/v1/status', new AbortController().signal).catch((error) => {
-    if (hasStatus(error, 401)) throw error;
-    return null;
-  });
+// Whether the node does not accept a token, or will not say what it may do.
+export const isDenial = (error: unknown): boolean => hasStatus(error, 401) || hasStatus(error, 403);
+export const hasNoRegion = (error: unknown): boolean =>
+  error instanceof ApiError && error.code === 'region_unavailable';
+
+// Asks whose token this is. A router passes that on to any region that takes requests.
+export async function statusOf(candidate: string): Promise<CallerStatus> {
+  const ask = <T>(url: string, limit: number) => getUrgent<T>(url, AbortSignal.timeout(limit), undefined, candidate);
+  try {
+    return await ask('/v1/status', STATUS_TIMEOUT_MS);
+  } catch (error) {
+    if (error instanceof ApiError) throw error;
+    // A router waits for a takeover, and meanwhile answers this by itself.
+    const isAlive = await ask('/health/live', HEDGE_MS * 2).then(Boolean, () => false);
+    if (isAlive && throughRouter) throw new ApiError('no region takes requests', 503, 'region_unavailable');
+    throw new Unreachable(`the ${throughRouter ? 'router' : 'node'} does not answer`);
+  }
+}
+
+// Learns who the caller is now. What was known stays if that fails, so that a page outlasts an outage or a sign-in.
+export async function identify(): Promise<CallerStatus> {
+  if (lockout) throw lockout.error;
+  const asked = token;
+  try {
+    const status = await statusOf(asked);
+    if (asked !== token) return identify();
+    caller = status;
+    return status;
+  } catch (error) {
+    if (asked !== token) return identify();
+    if (hasStatus(error, 401)) sessionStorage.removeItem(TOKEN);
+    if (isDenial(error)) lockout ??= { error: error as Error, over: Promise.withResolvers() };
+    throw error;
+  }
 }
 
 export const whoAmI = (): CallerStatus | null => caller;
 
-// Whether the caller has a right, so that a page need not ask for what would be refused and audited. If the node does
-// not say, the request itself will.
-export const may = (right: string): boolean => caller?.rights?.includes(right) ?? true;
+// Whether the caller is known to have a right, and can use it. A page asks for nothing that would be refused and audited.
+export const may = (right: string): boolean =>
+  caller?.rights.includes(right) === true && !(caller.suspended_at && SUSPENDED_RIGHTS.includes(right));
 
 // The data of server-sent events, until the stream ends. Sets `position.isOver` if there will never be more, and
 // resumes after `position.lastId`.

@@ -2,15 +2,19 @@
 
 import { QueryClientProvider } from '@tanstack/preact-query';
 import { type JSX, render } from 'preact';
-import { useEffect, useErrorBoundary, useState } from 'preact/hooks';
-import { hasToken, identify, may, whoAmI } from './api';
+import { useEffect, useErrorBoundary, useMemo, useState } from 'preact/hooks';
+import { hasToken, may, whoAmI } from './api';
 import { Overlays } from './components/actions';
+import { Banners } from './components/banners';
 import { type Children, Empty, Head, Notice } from './components/layout';
-import { client, listen } from './load';
+import { Stale } from './components/loaded';
+import { useFollowedConnection } from './connection';
+import { client } from './load';
 import { currentPlace, link, type PageProps, type Place } from './location';
 import { Audit } from './pages/audit';
 import { Cluster } from './pages/cluster';
 import { Cost } from './pages/cost';
+import { EvaluationPage, Evaluations } from './pages/evaluations';
 import { Inbox } from './pages/inbox';
 import { Namespaces, Records } from './pages/memory';
 import { ObjectivePage } from './pages/objective';
@@ -20,10 +24,11 @@ import { Regions } from './pages/regions';
 import { Report } from './pages/report';
 import { Schedules } from './pages/schedules';
 import { Sessions } from './pages/sessions';
-import { SignIn } from './pages/sign-in';
+import { SignIn, SignInAgain } from './pages/sign-in';
 import { ServiceLevels } from './pages/sla';
 import { Tenants } from './pages/tenants';
 import { Tokens } from './pages/tokens';
+import { Versions } from './pages/versions';
 import { WorkflowPage, Workflows } from './pages/workflows';
 import { SessionPage } from './session/page';
 import { finishSignIn, signOut } from './sign-in';
@@ -43,10 +48,14 @@ const SECTIONS: Record<string, Section[]> = {
       icon: 'M4 5h16v11H10l-4 4v-4H4zM8 9h8M8 12h5' },
     { path: 'workflows', title: 'Workflows', right: 'workflows.read', list: Workflows, item: WorkflowPage,
       icon: 'M4 4h7v6H4zM13 14h7v6h-7zM7.5 10v7H13' },
+    { path: 'evaluations', title: 'Evaluations', right: 'sessions.read', list: Evaluations, item: EvaluationPage,
+      icon: 'M4 5h6v14H4zM14 5h6v14h-6zM7 9v6M17 12v3' },
     { path: 'schedules', title: 'Schedules', right: 'schedules.read', list: Schedules,
       icon: 'M4 6h16v14H4zM4 11h16M8 3v5M16 3v5' },
     { path: 'work', title: 'Queues', right: 'queues.read', list: Queues,
       icon: 'M12 4l9 4-9 4-9-4zM3 12l9 4 9-4M3 16l9 4 9-4' },
+    { path: 'versions', title: 'Worker versions', right: 'queues.read', list: Versions,
+      icon: 'M4 4h8l8 8-8 8-8-8zM8.5 8.5h.1' },
     { path: 'memory', title: 'Memory', right: 'memory.read', list: Namespaces, item: Records,
       icon: 'M5 6a7 3 0 0 0 14 0A7 3 0 0 0 5 6v12a7 3 0 0 0 14 0V6M5 12a7 3 0 0 0 14 0' },
   ],
@@ -82,10 +91,6 @@ function Icon({ outline, class: kind }: { outline: string; class?: string }): JS
 
 function Navigation({ current }: { current?: Section }): JSX.Element {
   const caller = whoAmI();
-  const leave = () => {
-    signOut();
-    location.reload();
-  };
   return (
     <nav id="pages" aria-label="Pages">
       {Object.entries(SECTIONS).map(([group, all]) => {
@@ -113,7 +118,7 @@ function Navigation({ current }: { current?: Section }): JSX.Element {
               {caller.subject} · {caller.tenant}
             </small>
           )}
-          <button type="button" onClick={leave}>
+          <button type="button" onClick={signOut}>
             Sign out
           </button>
         </div>
@@ -147,17 +152,18 @@ function Content({ section, place: { path, query } }: { section?: Section; place
   );
 }
 
+// `failure` is that of a sign-in at the issuer.
 function App({ failure }: { failure?: Error }): JSX.Element {
   const [place, setPlace] = useState(currentPlace);
-  const [access, setAccess] = useState<'unknown' | 'refused' | 'granted'>(failure ? 'refused' : 'unknown');
   const [isMenuOpen, setMenuOpen] = useState(false);
+  const connection = useFollowedConnection();
+  const { caller, denial, identity, grant, isInDoubt } = connection;
   const section = Object.values(SECTIONS)
     .flat()
     .find(({ path }) => path === (place.path.split('/')[1] ?? ''));
   const focusContent = () => document.querySelector('main')?.focus({ preventScroll: true });
   useEffect(() => {
     let { path } = currentPlace();
-    addEventListener('unauthenticated', () => setAccess('refused'));
     addEventListener('hashchange', () => {
       setPlace(currentPlace());
       setMenuOpen(false);
@@ -168,20 +174,19 @@ function App({ failure }: { failure?: Error }): JSX.Element {
     });
   }, []);
   useEffect(() => {
-    const left = new AbortController();
-    if (access === 'unknown')
-      identify().then(
-        () => setAccess('granted'),
-        () => setAccess('refused'),
-      );
-    if (access === 'granted') listen(left.signal);
-    return () => left.abort();
-  }, [access]);
-  useEffect(() => {
     document.title = `${section?.title ?? 'No such page'} · Orchestra`;
   }, [section]);
+  // The node is asked every few seconds, and a page is drawn again only if the answer changes what it may offer.
+  const content = useMemo(
+    () => (
+      <Guarded key={`${identity} ${place.path}`}>
+        <Content section={section} place={place} />
+      </Guarded>
+    ),
+    [section, place, identity, grant],
+  );
   return (
-    <QueryClientProvider client={client}>
+    <>
       <header class={isMenuOpen ? 'open' : undefined}>
         <button type="button" class="skip" onClick={focusContent}>
           Skip to content
@@ -189,7 +194,7 @@ function App({ failure }: { failure?: Error }): JSX.Element {
         <div class="brand">
           <Icon class="logo" outline="M6 10v4M10 6v12M14 8v8M18 11v2" />
           Orchestra
-          {access === 'granted' && (
+          {caller && (
             <button
               type="button"
               aria-expanded={isMenuOpen}
@@ -200,22 +205,27 @@ function App({ failure }: { failure?: Error }): JSX.Element {
             </button>
           )}
         </div>
-        {access === 'granted' && <Navigation current={section} />}
+        {caller && <Navigation current={section} />}
       </header>
       <main tabIndex={-1}>
-        {access === 'refused' && <SignIn failure={failure} onToken={() => setAccess('unknown')} />}
-        {access === 'granted' && (
-          <Guarded key={place.path}>
-            <Content section={section} place={place} />
-          </Guarded>
-        )}
+        <Banners connection={connection} />
+        {caller && <Stale.Provider value={isInDoubt}>{content}</Stale.Provider>}
+        {!caller && denial && <SignIn denial={denial} failure={failure} />}
+        {!caller && connection.outage && <Head title="Waiting for a connection" />}
       </main>
-      {access === 'granted' && <Overlays />}
-    </QueryClientProvider>
+      {caller && <Overlays key={identity} />}
+      {caller && denial && <SignInAgain denial={denial} />}
+    </>
   );
 }
 
-finishSignIn().then(
-  () => render(<App />, document.body),
-  (failure) => render(<App failure={failure} />, document.body),
-);
+function start(failure?: Error): void {
+  render(
+    <QueryClientProvider client={client}>
+      <App failure={failure} />
+    </QueryClientProvider>,
+    document.body,
+  );
+}
+
+finishSignIn().then(() => start(), start);

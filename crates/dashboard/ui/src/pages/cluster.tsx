@@ -1,65 +1,117 @@
 // The nodes, shards, replicas and providers of one cluster.
 
 import type { JSX } from 'preact';
-import { get, getLocal } from '../api';
+import { get, getLocal, isRouted } from '../api';
 import type * as Api from '../api.generated';
-import { Head, Notice, Panel, State, Time } from '../components/layout';
+import { findingsOf, type Node, type Survey, survey, useCluster } from '../cluster';
+import { Head, Notice, Panel, Stat, State, Tabs } from '../components/layout';
 import { Await } from '../components/loaded';
-import { byZone, Moves, ShardMap } from '../components/placement';
+import { Moves, NextLoss, ShardMap, Shards } from '../components/placement';
 import { Table } from '../components/table';
-import { bytes, count, ms } from '../format';
+import { useConnection } from '../connection';
+import { bytes, count, ms, NONE, percent, plural } from '../format';
 import { useLoad } from '../load';
-import { link } from '../location';
+import { changed, link, type PageProps } from '../location';
+import { namesOf } from '../nodes';
+import type { World } from './regions/world';
 
-export function nodeNames(cluster?: Api.Cluster | null): (id: number | null) => string {
-  return (id) => cluster?.nodes.find((node) => node.id === id)?.name ?? String(id ?? '–');
-}
-
-async function read(signal: AbortSignal) {
-  const cluster = await getLocal<Api.Cluster>('/v1/cluster', signal);
-  return cluster && { cluster, replicas: await get<Api.Replicas>('/v1/cluster/replicas', signal) };
-}
+const VIEWS: [string, string][] = [
+  ['', 'Nodes'],
+  ['replicas', 'Replicas and moves'],
+];
+const CIRCUITS: Record<string, JSX.Element> = {
+  closed: <State name="pass" tone="good" />,
+  half_open: <State name="on trial" tone="wait" />,
+  open: <State name="held back" tone="bad" />,
+};
 
 // Release 0.4 reports no sizes.
 const size = (value?: number) => (value ? bytes(value) : null);
 
-function NodeName({ node }: { node: Api.ClusterMember }): JSX.Element {
+function NodeState({ state, silent_seconds: seconds, joining, leaving }: Node): JSX.Element {
+  const text = state === 'down' && seconds ? `down for ${ms(1000 * seconds)}` : state;
   return (
     <>
-      <strong>{node.name}</strong> {node.leaving && <State name="leaving" tone="wait" />}{' '}
-      {node.silent_seconds != null && <State name={`silent for ${ms(1000 * node.silent_seconds)}`} tone="bad" />}
+      <State name={text} tone={({ up: 'good', down: 'bad', unknown: 'quiet' } as const)[state]} />{' '}
+      {leaving ? (
+        <State name="leaving" tone="wait" />
+      ) : (
+        joining && state === 'up' && <State name="joining" tone="busy" />
+      )}
     </>
   );
 }
 
-function Tables({ cluster, replicas }: { cluster: Api.Cluster; replicas: Api.Replicas }): JSX.Element {
-  const name = nodeNames(cluster);
-  const shards = Object.entries(cluster.shards).map(([shard, status]) => ({ shard, ...status }));
-  const missing = replicas.nodes_missing.map(name).join(', ');
+function Summary({ survey: { cluster, nodes, shards } }: { survey: Survey }): JSX.Element {
+  const [up, down] = ['up', 'down'].map((state) => nodes.filter((node) => node.state === state).length);
+  const [stopped = 0, unknown] = ['no quorum', 'unknown'].map(
+    (state) => shards.filter((of) => of.state === state).length,
+  );
+  const zones = new Set(nodes.flatMap(({ zone }) => zone || [])).size;
+  const { placement } = cluster;
+  const replicas = changed({ view: 'replicas' });
+  return (
+    <div class="stats">
+      <Stat label="Nodes up" value={unknown ? NONE : `${up} of ${nodes.length}`} tone={Boolean(down) && 'bad'}>
+        {zones > 0 && `in ${plural(zones, 'zone')}`}
+      </Stat>
+      <Stat
+        label="Shards with a quorum"
+        value={unknown ? NONE : `${shards.length - stopped} of ${shards.length}`}
+        tone={stopped > 0 && 'bad'}
+        href={replicas}
+      />
+      {placement && (
+        <Stat label="Replicas moving" value={unknown ? NONE : count(placement.moves.length)} href={replicas}>
+          {placement.pending_moves > 0 && `${count(placement.pending_moves)} waiting`}
+        </Stat>
+      )}
+    </div>
+  );
+}
+
+function Nodes({ survey: { cluster, nodes, shards } }: { survey: Survey }): JSX.Element {
+  const replicas = shards.flatMap((shard) => shard.replicas);
+  const held = (node: Node) => replicas.filter((replica) => replica.node === node);
+  // What a node has last reported says nothing once it is gone.
+  const ifUp = (cell: (node: Node) => string | null) => (node: Node) => (node.state === 'up' ? cell(node) : null);
+  const name = (node: Node) => (
+    <>
+      <strong>{node.name}</strong>
+      <small>
+        HTTP {node.http}, gRPC {node.grpc}
+      </small>
+    </>
+  );
   return (
     <>
-      <Notice>{missing && `Nodes not responding: ${missing}`}</Notice>
       <Panel title="Nodes">
         <Table
-          rows={byZone(cluster.nodes)}
+          rows={nodes}
+          keyOf={(node) => String(node.id)}
           columns={[
-            ['Node', (node) => <NodeName node={node} />, 'text'],
-            cluster.nodes.some(({ zone }) => zone) && ['Zone', (node) => node.zone || null],
+            ['Node', name, 'text'],
+            ['State', (node) => <NodeState {...node} />],
+            nodes.some(({ zone }) => zone) && ['Zone', (node) => node.zone || null],
             ['Release', (node) => node.version],
-            ['Supports level', (node) => node.feature_level, 'number'],
-            ['Leads', (node) => shards.filter(({ leader }) => leader === node.id).length, 'number'],
+            nodes.some((node) => (node.feature_level ?? 0) > cluster.feature_level) && [
+              'Supports level',
+              (node) => node.feature_level,
+              'number',
+            ],
+            ['Replicas', (node) => count(held(node).length), 'number'],
+            ['Leads', ifUp((node) => count(held(node).filter(({ role }) => role === 'leader').length)), 'number'],
+            ['Processors', ifUp((node) => (node.disk_bytes ? percent(node.cpu_share, 0) : null)), 'number'],
             ['Size', (node) => size(node.bytes), 'number'],
-            ['Free', (node) => size(node.free_bytes), 'number'],
-            ['HTTP', (node) => node.http],
-            ['gRPC', (node) => node.grpc],
+            ['Disk free', ifUp((node) => size(node.free_bytes)), 'number'],
           ]}
         />
       </Panel>
-      {cluster.placement?.settled === false && <Moves placement={cluster.placement} name={name} />}
-      {cluster.nodes.length > 1 && <ShardMap cluster={cluster} />}
       <Panel title="Providers">
         <Table
           rows={cluster.providers}
+          keyOf={(of) => of.name}
+          empty="No provider of models is configured."
           columns={[
             [
               'Provider',
@@ -70,51 +122,8 @@ function Tables({ cluster, replicas }: { cluster: Api.Cluster; replicas: Api.Rep
               ),
               'text',
             ],
-            ['Circuit', (of) => <State name={of.circuit} />],
+            ['Calls', (of) => CIRCUITS[of.circuit] ?? <State name={of.circuit} />],
             ['In flight', (of) => count(of.in_flight), 'number'],
-          ]}
-        />
-      </Panel>
-      <Panel title="Shards">
-        <Table
-          rows={shards}
-          columns={[
-            ['Shard', (of) => of.shard],
-            ['Leader', (of) => (of.quorum === false ? <State name="no quorum" tone="bad" /> : name(of.leader))],
-            ['Voters', (of) => of.voters.map(name).join(', '), 'text'],
-            ['Size', (of) => size(of.bytes), 'number'],
-            ['Term', (of) => of.term, 'number'],
-            ['Committed', (of) => count(of.committed), 'number'],
-            ['Position', (of) => count(of.position), 'number'],
-          ]}
-        />
-      </Panel>
-      <Panel title="Replicas">
-        <Table
-          rows={replicas.shards.flatMap((shard) => shard.replicas.map((replica) => ({ ...shard, ...replica })))}
-          columns={[
-            ['Shard', (of) => of.shard],
-            [
-              'Node',
-              (of) => (
-                <>
-                  {name(of.node)} {of.leads && <span class="kind">leader</span>}
-                </>
-              ),
-              'text',
-            ],
-            ['Entries behind', (of) => count(of.behind), 'number'],
-            ['Digest', ({ digest }) => digest && <code title={digest}>{digest.slice(0, 12)}</code>],
-            ['At position', (of) => count(of.compared?.position), 'number'],
-            [
-              'Last compared',
-              (of) =>
-                of.state && (
-                  <>
-                    <State name={of.state} /> <Time at={of.compared?.at} />
-                  </>
-                ),
-            ],
           ]}
         />
       </Panel>
@@ -122,23 +131,79 @@ function Tables({ cluster, replicas }: { cluster: Api.Cluster; replicas: Api.Rep
   );
 }
 
-export function Cluster(): JSX.Element {
-  const loaded = useLoad(['cluster'], read);
-  const cluster = loaded.data?.cluster;
-  const node = cluster && nodeNames(cluster)(cluster.node);
-  const about =
-    cluster &&
-    `Release ${cluster.version}, feature level ${cluster.feature_level}, region ${cluster.region}, as ${node} sees it.`;
+type ViewProps = { cluster: Api.Cluster; isStale: boolean; region: string; query: URLSearchParams };
+
+function Views({ cluster, isStale, region, query }: ViewProps): JSX.Element {
+  // This asks every node, so it is slow just when one hangs, and the rest does not wait for it.
+  const replicas = useLoad(['replicas', region], (signal) => get<Api.Replicas>('/v1/cluster/replicas', signal, region));
+  const { outage } = useConnection();
+  const found = survey(cluster, !isStale && !outage, replicas.isStale ? undefined : replicas.data);
+  const view = query.get('view') === 'replicas' ? 'replicas' : '';
+  const failure = replicas.error?.message ?? (replicas.isStale && 'the answer is overdue');
   return (
     <>
-      <Head title="Cluster" about={about} />
+      {findingsOf(found).map(({ text, isSevere }) => (
+        <Notice key={text} tone={isSevere ? 'bad' : 'wait'}>
+          {text}
+        </Notice>
+      ))}
+      <Notice>{!isStale && !outage && failure && `The lag of replicas is not known: ${failure}`}</Notice>
+      <Summary survey={found} />
+      <Tabs label="View" parameter="view" current={view} options={VIEWS} />
+      {view === 'replicas' ? (
+        <>
+          <NextLoss survey={found} />
+          <Moves survey={found} />
+          {found.nodes.length > 1 && <ShardMap survey={found} />}
+          <Shards survey={found} query={query} />
+        </>
+      ) : (
+        <Nodes survey={found} />
+      )}
+    </>
+  );
+}
+
+// A router shows the cluster that now has the sessions of one region.
+function RegionTabs({ current }: { current: string }): JSX.Element {
+  const loaded = useLoad(['cluster regions'], (signal) => getLocal<World>('/v1/regions', signal));
+  return (
+    <Await loaded={loaded}>
+      {(list) =>
+        list && (
+          <Tabs
+            compact
+            label="Region"
+            parameter="region"
+            current={current || list.here}
+            options={list.regions.map(({ name }) => [name, name])}
+          />
+        )
+      }
+    </Await>
+  );
+}
+
+export function Cluster({ query }: PageProps): JSX.Element {
+  const region = (isRouted() && query.get('region')) || '';
+  const loaded = useCluster(region);
+  const { data } = loaded;
+  const node = namesOf(data).name(data?.node);
+  const about =
+    data && `Release ${data.version}, feature level ${data.feature_level}${node ? `, as ${node} sees it` : ''}.`;
+  return (
+    <>
+      <Head title="Cluster" about={about}>
+        {isRouted() && <RegionTabs current={region} />}
+      </Head>
       <Await loaded={loaded}>
-        {(found) =>
-          found ? (
-            <Tables {...found} />
+        {(cluster) =>
+          cluster ? (
+            <Views cluster={cluster} isStale={loaded.isStale === true} region={region} query={query} />
           ) : (
             <Notice>
-              The router's own region is not responding. <a href={link('/regions')}>See all regions.</a>
+              {region ? `The region ${region}` : "The router's own region"} is not responding.{' '}
+              <a href={link('/regions')}>See all regions.</a>
             </Notice>
           )
         }
