@@ -18,6 +18,7 @@ export const count = (value: Maybe): string => (value == null ? NONE : WHOLE.for
 export const plural = (value: number, one: string, many = `${one}s`): string =>
   `${count(value)} ${value === 1 ? one : many}`;
 export const words = (name: string): string => name.replaceAll('_', ' ');
+export const capital = (text: string): string => text.replace(/./, (first) => first.toUpperCase());
 export const percent = (share: Maybe, digits = 2): string => (share == null ? NONE : `${round(100 * share, digits)} %`);
 export const sum = <T>(list: T[], of: (item: T) => number): number => list.reduce((total, item) => total + of(item), 0);
 
