@@ -4,6 +4,7 @@ import type { JSX } from 'preact';
 import { useEffect, useRef, useState } from 'preact/hooks';
 import type Plot from 'uplot';
 import { time, utcDay } from '../format';
+import { go } from '../location';
 
 // `color` is a custom property of the style sheet. Bars of later lines are drawn over those of earlier ones,
 // and `own` has what a bar adds to those in front of it.
@@ -22,8 +23,8 @@ type Props = {
   lines: Line[];
   format: (value: number) => string;
   height?: number;
-  // With this, a click on a slot calls it with the index of the slot.
-  onPick?: (index: number) => void;
+  // Where a click on the slot that begins at this time leads, if anywhere.
+  linkOf?: (at: string) => { href: string; text: string } | undefined;
 };
 
 export const PALETTE = ['--accent', '--teal', '--amber', '--pink', '--sky', '--quiet'];
@@ -85,8 +86,14 @@ function options(Library: typeof Plot, { lines, format, slotSeconds }: Props): O
   };
 }
 
+function follow({ points, linkOf }: Props, index: number): void {
+  const at = points[index]?.at;
+  const target = at && linkOf?.(at);
+  if (target) go(target.href);
+}
+
 export function Chart(props: Props): JSX.Element {
-  const { label, points, slotSeconds, lines, format, height = 180, onPick } = props;
+  const { label, points, slotSeconds, lines, format, height = 180, linkOf } = props;
   const place = useRef<HTMLDivElement>(null);
   const latest = useRef(props);
   latest.current = props;
@@ -103,7 +110,7 @@ export function Chart(props: Props): JSX.Element {
         undefined,
         element,
       );
-      made.over.addEventListener('click', ({ offsetX }) => latest.current.onPick?.(made.posToIdx(offsetX)));
+      made.over.addEventListener('click', ({ offsetX }) => follow(latest.current, made.posToIdx(offsetX)));
       const resized = new ResizeObserver(() => made.setSize({ width: element.clientWidth, height }));
       resized.observe(element);
       DARK.addEventListener('change', () => made.redraw(), { signal: gone.signal });
@@ -117,30 +124,56 @@ export function Chart(props: Props): JSX.Element {
   }, [lines.map((line) => line.label).join('\n'), height, slotSeconds]);
   useEffect(
     () => plot?.setData([points.map(({ at }) => Date.parse(at) / 1000), ...lines.map(({ values }) => values)]),
-    [plot, points],
+    [plot, points, lines],
   );
   const at = points[index ?? -1]?.at;
+  const target = at ? linkOf?.(at) : undefined;
+  const when = at && (slotSeconds >= DAY_SECONDS ? utcDay(at) : time(at));
+  const legend = lines.map((line) => {
+    const value = (line.own ?? line.values)[index ?? -1];
+    return { ...line, value: value == null ? '' : format(value) };
+  });
+  const last = points.length - 1;
+  const moveTo = (slot: number) => {
+    const seconds = Date.parse(points[Math.max(0, Math.min(last, slot))]?.at ?? '') / 1000;
+    plot?.setCursor({ left: plot.valToPos(seconds, 'x'), top: 0 });
+  };
+  const pressed = (event: KeyboardEvent) => {
+    const now = index ?? last;
+    const slot = { ArrowLeft: now - 1, ArrowRight: now + 1, Home: 0, End: last }[event.key];
+    if (event.key === 'Enter') follow(props, now);
+    if (slot === undefined) return;
+    event.preventDefault();
+    moveTo(slot);
+  };
+  const spoken = [when, ...legend.map(({ label, value }) => value && `${label} ${value}`), target?.text];
   return (
     <div>
       <div
         ref={place}
-        class={onPick ? 'chart pickable' : 'chart'}
-        role="img"
+        class={target ? 'chart pickable' : 'chart'}
+        role="slider"
+        tabIndex={0}
         aria-label={label}
+        aria-valuemin={0}
+        aria-valuemax={last}
+        aria-valuenow={index ?? last}
+        aria-valuetext={spoken.filter(Boolean).join(', ') || undefined}
+        onKeyDown={pressed}
+        onFocus={() => index ?? moveTo(last)}
+        onBlur={() => plot?.setCursor({ left: -10, top: -10 })}
         style={{ height: `${height}px` }}
       />
       <p class="legend">
-        {lines.map(({ label, color, values, own }) => {
-          const value = (own ?? values)[index ?? -1];
-          return (
-            <span key={label}>
-              <span class="bar" style={{ background: `var(${color})` }} />
-              {label} {value != null && <strong>{format(value)}</strong>}
-            </span>
-          );
-        })}
-        {at && <span>{slotSeconds >= DAY_SECONDS ? utcDay(at) : time(at)}</span>}
+        {legend.map(({ label, color, value }) => (
+          <span key={`${label} ${color}`}>
+            <span class="bar" style={{ background: `var(${color})` }} />
+            {label} <strong>{value}</strong>
+          </span>
+        ))}
+        {when && <span>{when}</span>}
       </p>
+      {linkOf && <p class="legend destination">{target && `Opens: ${target.text}`}</p>}
     </div>
   );
 }

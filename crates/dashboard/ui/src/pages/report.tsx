@@ -1,120 +1,148 @@
 // The service levels, outages and cost of a calendar month, and the files that a customer can be sent.
 
 import type { JSX } from 'preact';
-import { get, getBlob, getLocal, may, type Parameters, whoAmI, withQuery } from '../api';
+import { getAll, may, whoAmI, withQuery } from '../api';
 import type * as Api from '../api.generated';
-import { Act } from '../components/actions';
+import { Download } from '../components/download';
 import { Field, Search } from '../components/forms';
-import { Head, Panel, State } from '../components/layout';
+import { Head, Panel } from '../components/layout';
 import { Await } from '../components/loaded';
-import { amount, CostTotals, measure } from '../components/series';
-import { regionColumn, Table } from '../components/table';
-import { save } from '../components/values';
-import { count, percent, utcTime } from '../format';
+import {
+  Budget,
+  ByRegion,
+  Gaps,
+  getReport,
+  Outages,
+  objectiveKey,
+  promise,
+  regionName,
+  Takeovers,
+  Verdict,
+} from '../components/objectives';
+import { amount, CostTotals, isPartial, measure, monthName } from '../components/series';
+import { AllTenants, Statement } from '../components/statement';
+import { Table } from '../components/table';
+import { percent, time } from '../format';
+import { objectiveLink } from '../links';
 import { useLoad } from '../load';
 import { link, type PageProps } from '../location';
-import { ByRegion, Gaps, promise } from './sla';
 
 // The current month and 13 full ones.
 const MONTHS_KEPT = 14;
-const MONTH = new Intl.DateTimeFormat('en', { month: 'long', year: 'numeric', timeZone: 'UTC' });
+// Single calls are kept for the current month and two full ones.
+const MONTHS_OF_CALLS = 3;
 
-const minutes = (value: number) => value.toFixed(2);
-
-// The months that have records, newest first, by the clock of the cluster.
-function keptMonths({ at, records_since: since }: Api.ServiceLevels): [string, string][] {
+// The last months, newest first, by the clock of the cluster.
+function lastMonths(at: string, length: number): string[] {
   const now = new Date(at);
-  const [year, current] = [now.getUTCFullYear(), now.getUTCMonth()];
-  return Array.from({ length: MONTHS_KEPT }, (_, back) => new Date(Date.UTC(year, current - back)))
-    .map((first): [string, string] => [first.toJSON().slice(0, 7), MONTH.format(first)])
-    .filter(([month]) => month >= (since ?? '').slice(0, 7));
+  const first = (back: number) => new Date(Date.UTC(now.getUTCFullYear(), now.getUTCMonth() - back));
+  return Array.from({ length }, (_, back) => first(back).toJSON().slice(0, 7));
 }
 
 // It loads by itself, so that another month can be chosen when one is refused.
-function Choice({ query }: { query: URLSearchParams }): JSX.Element | null {
+function Choice({ query }: { query: URLSearchParams }): JSX.Element {
   const read = (signal: AbortSignal) =>
     Promise.all([
-      get<Api.ServiceLevels>('/v1/sla?window=1m', signal),
-      may('tenants.read') ? getLocal<Api.TenantList>('/v1/tenants', signal) : null,
+      getReport({ window: '1m' }, signal),
+      may('tenants.read') ? getAll('/v1/tenants', (page: Api.TenantList) => page.tenants, signal) : null,
     ]);
-  const { data } = useLoad(['choice'], read, { everyMs: 60_000 });
-  if (!data) return null;
-  const [months, tenant] = [keptMonths(data[0]), query.get('tenant') ?? ''];
-  const tenants = data[1] && [...new Set(['', ...data[1].tenants.map((of) => of.tenant), tenant])];
+  const loaded = useLoad(['months and tenants', may('tenants.read')], read, { everyMs: 60_000 });
+  const tenant = query.get('tenant') ?? '';
   return (
-    <Search query={query} submit="Show">
-      <Field label="Month" name="month" value={query.get('month') || months[0]?.[0]} options={months} />
-      {tenants && (
-        <Field label="Tenant" name="tenant" value={tenant} options={tenants.map((name) => [name, name || 'All'])} />
-      )}
-    </Search>
+    <Await loaded={loaded}>
+      {([{ at, records_since: since }, tenants]) => {
+        const months = lastMonths(at, MONTHS_KEPT).filter((month) => month >= (since ?? '').slice(0, 7));
+        const names = tenants && [...new Set(['', ...tenants.map((of) => of.tenant), tenant])];
+        return (
+          <Search query={query} submit="Show">
+            <Field
+              label="Month"
+              name="month"
+              value={query.get('month') || months[0]}
+              options={months.map((month) => [month, monthName(month)])}
+            />
+            {names && (
+              <Field label="Tenant" name="tenant" value={tenant} options={names.map((name) => [name, name || 'All'])} />
+            )}
+          </Search>
+        );
+      }}
+    </Await>
   );
 }
 
-// A link cannot send the token, so the page fetches each file.
-function Downloads({ month, tenant }: { month: string; tenant: string | null }): JSX.Element {
-  const download = (route: string, name: string, parameters: Parameters) => async () =>
-    save(await getBlob(withQuery(route, { tenant, ...parameters })), `${name}-${month}.${parameters.format}`);
-  // A statement is always one tenant's.
-  const customer = tenant || whoAmI()?.tenant;
-  const statement = (format: string) =>
-    download('/v1/sla/statement', customer ? `statement-${customer}` : 'statement', { month, format });
-  const table = { window: month, format: 'csv' };
+type MonthProps = { report: Api.ServiceLevels; month: string; tenant: string | null };
+
+function Objectives({ report, month, tenant }: MonthProps): JSX.Element {
+  const isShort = isPartial(report);
+  const name = (of: Api.Objective) => (
+    <>
+      <a href={objectiveLink(of.name, { window: month, tenant, region: regionName(report, of.region) })}>
+        <strong>{of.name}</strong>
+      </a>
+      <small>{promise(report, of)}</small>
+    </>
+  );
+  const ifMeasured = (of: Api.Objective, n: number) => (of.n + of.failed > 0 ? amount(report, of.indicator, n) : null);
   return (
-    <div class="row actions">
-      <Act action={statement('html')}>Statement{customer && ` of ${customer}`} as HTML</Act>
-      <Act action={statement('csv')}>Statement{customer && ` of ${customer}`} as CSV</Act>
-      <Act action={download('/v1/sla/calls', 'calls', table)}>Calls as CSV</Act>
-      <Act action={download('/v1/sla', 'service-levels', table)}>Download as CSV</Act>
-    </div>
+    <Table
+      rows={report.objectives}
+      keyOf={objectiveKey}
+      empty="No objective applies to this tenant."
+      columns={[
+        ['Objective', name, 'text'],
+        ['State', (of) => <Verdict of={of} isShort={isShort} />],
+        ['Reached', (of) => measure(of, of.value), 'number'],
+        ['Measured', (of) => ifMeasured(of, of.n), 'number'],
+        ['Failed', (of) => ifMeasured(of, of.failed), 'number'],
+        ['Within target', (of) => percent(of.compliance), 'number'],
+        ['Budget left', (of) => (of.budget_left === null ? null : <Budget left={of.budget_left} isShort={isShort} />)],
+      ]}
+    />
   );
 }
 
-function Incidents({ outages, takeovers, downtime_minutes: downtime }: Api.ServiceLevels): JSX.Element {
+function Month({ report, month, tenant }: MonthProps): JSX.Element {
+  const customer = tenant || (may('tenants.read') ? undefined : whoAmI()?.tenant);
+  const csv = (route: string) => withQuery(route, { window: month, tenant, format: 'csv' });
   return (
     <>
-      {downtime != null && (
-        <Panel title="Outages" aside={<span class="quiet">{minutes(downtime)} minutes of downtime</span>}>
-          <Table
-            rows={outages}
-            columns={[
-              ['From', (of) => utcTime(of.from)],
-              ['Until', (of) => (of.open ? <State name="open" /> : utcTime(of.until))],
-              regionColumn(outages),
-              ['Minutes', (of) => minutes(of.minutes), 'number'],
-            ]}
-          />
-        </Panel>
+      <Gaps report={{ ...report, maintenance: report.maintenance.filter((of) => of.in_period) }} />
+      {report.cost && (
+        <CostTotals cost={report.cost} isShort={isPartial(report)} href={link('/cost', { window: month, tenant })}>
+          of {customer ?? 'all tenants'}
+        </CostTotals>
       )}
-      {takeovers.length > 0 && (
-        <Panel title="Forced takeovers">
-          <Table
-            rows={takeovers}
-            columns={[
-              ['At', (of) => utcTime(of.at)],
-              regionColumn(takeovers),
-              ['Epoch', (of) => of.epoch, 'number'],
-              ['Lost sessions', (of) => (of.lost_sessions === null ? 'not known' : count(of.lost_sessions)), 'number'],
-            ]}
-          />
-        </Panel>
-      )}
+      {customer ? <Statement month={month} tenant={customer} /> : <AllTenants month={month} />}
+      <Outages report={report} />
+      <Takeovers report={report} />
+      <Panel title="Objectives">
+        <Objectives report={report} month={month} tenant={tenant} />
+      </Panel>
+      <ByRegion report={report} />
+      <div class="row actions">
+        <Download url={csv('/v1/sla')} file={`service-levels-${month}.csv`}>
+          Download the objectives as CSV
+        </Download>
+        {lastMonths(report.at, MONTHS_OF_CALLS).includes(month) && (
+          <Download url={csv('/v1/sla/calls')} file={`calls-${month}.csv`}>
+            Download the calls as CSV
+          </Download>
+        )}
+      </div>
     </>
   );
 }
 
 function describe({ at, period, records_since: since }: Api.ServiceLevels): string {
-  const month = MONTH.format(new Date(period?.since ?? at));
-  const isPartial = since && period && Date.parse(since) > Date.parse(period.since);
-  const bounds = [isPartial && `recorded since ${utcTime(since)}`, !period?.past && `until ${utcTime(at)}`];
-  return `${[`Service levels and cost of ${month} in UTC`, ...bounds.filter(Boolean)].join(', ')}.`;
+  const isLate = since && period && Date.parse(since) > Date.parse(period.since);
+  const bounds = [isLate && `recorded since ${time(since)}`, !period?.past && `as of ${time(at)}`];
+  return `${[`${monthName(period?.since ?? at)} (months are those of UTC)`, ...bounds.filter(Boolean)].join(', ')}.`;
 }
 
 export function Report({ query }: PageProps): JSX.Element {
   const [window, tenant] = [query.get('month') || 'month', query.get('tenant')];
-  const loaded = useLoad(['report', String(query)], (signal) =>
-    get<Api.ServiceLevels>(withQuery('/v1/sla', { window, tenant }), signal),
-  );
+  const loaded = useLoad(['report', window, tenant], (signal) => getReport({ window, tenant }, signal));
   return (
     <>
       <Head title={`Monthly report${tenant ? ` of ${tenant}` : ''}`} about={loaded.data && describe(loaded.data)}>
@@ -124,34 +152,7 @@ export function Report({ query }: PageProps): JSX.Element {
       </Head>
       <Choice query={query} />
       <Await loaded={loaded}>
-        {(report) => (
-          <>
-            <Gaps report={{ ...report, maintenance: report.maintenance.filter((of) => of.in_period) }} />
-            {report.cost && (
-              <CostTotals cost={report.cost} href={link('/cost', { window, tenant })}>
-                of {tenant || (may('tenants.read') ? 'all tenants' : 'all workflows')}
-              </CostTotals>
-            )}
-            <Panel title="Objectives">
-              <Table
-                rows={report.objectives}
-                columns={[
-                  ['Objective', (of) => <strong>{of.name}</strong>, 'text'],
-                  ['Promised', promise],
-                  ['Reached', (of) => measure(of, of.value), 'number'],
-                  ['State', (of) => <State name={of.state} />],
-                  ['Measured', (of) => amount(report, of.indicator, of.n), 'number'],
-                  ['Failed', (of) => amount(report, of.indicator, of.failed), 'number'],
-                  ['Within target', (of) => percent(of.compliance), 'number'],
-                  ['Budget left', (of) => percent(of.budget_left, 0), 'number'],
-                ]}
-              />
-            </Panel>
-            <ByRegion {...report} />
-            <Incidents {...report} />
-            <Downloads month={(report.period?.since ?? report.at).slice(0, 7)} tenant={tenant} />
-          </>
-        )}
+        {(report) => <Month report={report} month={(report.period?.since ?? report.at).slice(0, 7)} tenant={tenant} />}
       </Await>
     </>
   );
