@@ -70,6 +70,26 @@ export async function startRouter(directory, node, tables, running, port) {
   return serve(join(directory, 'router.toml'), config, ['router'], running, http);
 }
 
+// Starts one of several programs of a scenario, which listens at the address `http`. Returns it with its URL, `base`.
+export async function serveNamed({ directory, running }, name, config, http, ...command) {
+  const own = [];
+  try {
+    const base = await serve(join(directory, `${name}.toml`), config, command, own, http.split(':')[1]);
+    return { ...own[0], base, name };
+  } finally {
+    running.push(...own);
+  }
+}
+
+// The same for a node. `settings` continue its table `[node]`, and say whether it founds a cluster or joins one.
+export async function startMember(place, name, settings) {
+  const ports = await Promise.all([freePort(), freePort(), freePort()]);
+  const [http, grpc, peer] = ports.map((port) => `127.0.0.1:${port}`);
+  const addresses = `http = "${http}"\ngrpc = "${grpc}"\npeer = "${peer}"`;
+  const config = `[node]\nname = "${name}"\ndata_dir = "${join(place.directory, name)}"\n${addresses}\n${settings}`;
+  return { ...(await serveNamed(place, name, config, http, 'node')), peer };
+}
+
 // Calls the API of the node at `base`. A body that is a string is the source of a workflow.
 export function caller(base, always = {}) {
   return async (method, path, body, headers = {}) => {
