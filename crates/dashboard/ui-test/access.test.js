@@ -64,6 +64,8 @@ async function createWithDefaults(page, name) {
 async function checkAudit(page, { call, visit, sound }) {
   for (let number = 1; number <= 60; number += 1) await call('PUT', `/v1/queues/q${number}`, { limit: number });
   await visit(page, '/audit');
+  // Reading the log is recorded too, which would shift the rows.
+  await link(page, 'Set queue').first().click();
   const [first, second] = [0, 1].map((index) => page.locator('tbody tr').nth(index));
   await first.getByText('q60', { exact: true }).waitFor();
   await second.getByText('q59', { exact: true }).waitFor();
