@@ -26,6 +26,7 @@ use crate::{
     callers::Caller,
     forward::{ELECTION_TIMEOUT, Outgoing, RETRY_TIMEOUT, has_code, is_success, is_unavailable},
     node::latest_epoch,
+    plan::{Plan, Source},
     regions::Region,
     state::{Shared, read_json},
     topology::Topology,
@@ -70,7 +71,27 @@ pub(crate) async fn to_nearest(
             answer => return answer,
         }
     }
+    if needs_no_owner(request.plan()) {
+        for (region, node) in router.topology.answering() {
+            let answer = request.clone().send_to(&router.clients, region, node, request.target()).await;
+            if let Ok(response) = answer
+                && !response.status().is_server_error()
+                && !has_code(&response, error::WRONG_REGION)
+            {
+                return Ok(response);
+            }
+        }
+    }
     router.send(caller, router.scope(caller).nearest(), request, RETRY_TIMEOUT).await
+}
+
+/// Whether any node can answer. Operators need the dashboard most while no region takes requests.
+fn needs_no_owner(plan: &Plan) -> bool {
+    matches!(
+        (plan.operation, plan.source),
+        (Operation::GetDashboard | Operation::GetDashboardFile, _)
+            | (Operation::GetStatus, Source::OwnerOrStandby)
+    )
 }
 
 /// Asks a node which regions a caller may use, unless a recent answer has told. Then the data of a request goes to no

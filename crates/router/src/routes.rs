@@ -233,15 +233,9 @@ async fn list_regions(State(router): State<Arc<Shared>>, parts: Parts) -> Result
 /// Lets the nearest node check that a caller may see the cluster, as a router knows no tokens. If no node answers, the
 /// caller passes: operators have to learn that, and it is all that the router can tell.
 async fn require_cluster_read(router: &Shared, parts: Parts) -> Result<(), ApiError> {
-    let mut answering = Vec::new();
-    for region in &router.topology.regions {
-        let nodes = region.nodes().into_iter().enumerate().filter(|(_, node)| node.current().is_some());
-        answering.extend(nodes.map(|(number, node)| (node.round_trip, region, number)));
-    }
-    answering.sort_by_key(|(round_trip, ..)| *round_trip);
     let (request, path) = (Outgoing::from_http(parts, Bytes::new())?, api::standby::GET.route().path);
     let mut undecided = Ok(());
-    for (_, region, node) in answering {
+    for (region, node) in router.topology.answering() {
         let Ok(response) = request.clone().send_to(&router.clients, region, node, path).await else {
             continue;
         };

@@ -42,6 +42,17 @@ impl Topology {
         self.find(name).map(Some).ok_or_else(unknown)
     }
 
+    /// All nodes that answer, whatever their role, the nearest first.
+    pub(crate) fn answering(&self) -> Vec<(&Region, usize)> {
+        let mut answering = Vec::new();
+        for region in &self.regions {
+            let nodes = region.nodes().into_iter().enumerate().filter(|(_, node)| node.current().is_some());
+            answering.extend(nodes.map(|(number, node)| (node.round_trip, &**region, number)));
+        }
+        answering.sort_by_key(|(round_trip, ..)| *round_trip);
+        answering.into_iter().map(|(_, region, number)| (region, number)).collect()
+    }
+
     /// Whether a region was founded after the first session of any region. Keys that it took would be found no more.
     pub(crate) fn is_added(&self, region: &Region) -> bool {
         let Age::Recorded { founded, .. } = region.age() else { return false };
