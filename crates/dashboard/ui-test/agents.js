@@ -2,7 +2,7 @@
 
 import assert from 'node:assert/strict';
 import { randomBytes } from 'node:crypto';
-import { button, download, link, section, until } from './tools.js';
+import { button, download, link, section, submit, until } from './tools.js';
 
 const PART = `
 name: part
@@ -38,13 +38,14 @@ async function checkTree(page, { call, visit, sound }) {
     .waitFor();
   await sound(page, 'paused');
   await card(refused.id).getByRole('button', { name: 'Cancel the session' }).click();
+  await submit(page, 'Cancel the session');
   await card(refused.id).waitFor({ state: 'detached' });
   assert.equal((await read(refused.id)).status, 'canceled');
 
   await visit(page, `/sessions/${id}`);
   await card(id).getByLabel('Add tokens').fill('1000000');
   await button(card(id), 'Resume').click();
-  await page.getByText('Waits for signal `go`').waitFor();
+  await page.getByText('Waits for signal go').waitFor();
   const { usage } = await read(id);
   await page.getByText(`${usage.tokens_in.toLocaleString('en')} in, ${usage.tokens_out} out`).waitFor();
 

@@ -174,7 +174,8 @@ function ApprovalCard({ approval, name, follow, ...card }: CardProps & { approva
               <button
                 type="button"
                 class="primary"
-                aria-disabled={isBusy}
+                // With `false`, it would overrule a slot that has just moved.
+                aria-disabled={isBusy || undefined}
                 // The second click of a double click is no decision.
                 onClick={({ detail }) => detail > 1 || run(approve)}
               >

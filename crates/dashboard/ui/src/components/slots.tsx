@@ -31,25 +31,36 @@ export type Item = {
 
 let refusedAt = Number.NEGATIVE_INFINITY;
 
+// `top` is measured within the window.
+type Position = { top: number; scrolled: number; pageHeight: number };
+
+function isMove(before: Position, now: Position): boolean {
+  const shift = now.top - before.top;
+  // A page scrolls by itself when it becomes shorter, or shows a refusal. Any other scrolling is the user's.
+  const isForced = now.pageHeight < before.pageHeight || performance.now() - refusedAt < SCROLL_MS;
+  const withinPage = shift + now.scrolled - before.scrolled;
+  return Math.abs(shift) > MOVED_PIXELS && (isForced || Math.abs(withinPage) > MOVED_PIXELS);
+}
+
 // Whether an element has just appeared, or moved within the window without the user's scrolling.
 function useHasMoved(element: RefObject<HTMLElement | null>, isLate: boolean): boolean {
   const [moves, setMoves] = useState(isLate ? 1 : 0);
-  const top = useRef<number>(undefined);
-  const measure = (counts: boolean) => {
-    const [before, now] = [top.current, element.current?.getBoundingClientRect().top];
-    top.current = now;
-    if (counts && Math.abs(Number(now) - Number(before)) > MOVED_PIXELS) setMoves((number) => number + 1);
+  const last = useRef<Position>(undefined);
+  const measure = () => {
+    const top = element.current?.getBoundingClientRect().top ?? 0;
+    const [before, now] = [last.current, { top, scrolled: scrollY, pageHeight: document.body.scrollHeight }];
+    last.current = now;
+    if (before && isMove(before, now)) setMoves((number) => number + 1);
   };
-  useLayoutEffect(() => measure(true));
+  useLayoutEffect(measure);
   useLayoutEffect(() => {
-    const scrolled = () => measure(performance.now() - refusedAt < SCROLL_MS);
-    const observer = new ResizeObserver(() => measure(true));
+    const observer = new ResizeObserver(measure);
     observer.observe(element.current?.parentElement ?? document.body);
     observer.observe(document.body);
-    addEventListener('scroll', scrolled);
+    addEventListener('scroll', measure);
     return () => {
       observer.disconnect();
-      removeEventListener('scroll', scrolled);
+      removeEventListener('scroll', measure);
     };
   }, []);
   useEffect(() => {
@@ -143,7 +154,7 @@ function Slot({ item, isGone, isLate, onLeave }: SlotProps): JSX.Element {
             {isMissed && 'This card had just moved, so your click did not count. Check it, and click again.'}
           </Notice>
           {isOrphan && (
-            <p class="notice quiet row">
+            <p class="notice wait row">
               By now, this has been decided, has changed, or has timed out.
               <button type="button" onClick={onLeave}>
                 Dismiss

@@ -45,7 +45,9 @@ export function Inbox({ query }: PageProps): JSX.Element {
               about={({ session, workflow }) => <About session={session} workflow={workflow} />}
             >
               {page.approvals.length === 0 && !page.paused?.length && (
-                <Empty>{emptyPart(query, page) ?? (isStale ? WAS_EMPTY : IS_EMPTY)}</Empty>
+                <div class="panel">
+                  <Empty>{emptyPart(query, page) ?? (isStale ? WAS_EMPTY : IS_EMPTY)}</Empty>
+                </div>
               )}
               <Pager query={query} next={page.next_cursor} />
             </Decisions>

@@ -24,7 +24,8 @@ const hasMetadata = (metadata: unknown) => !['null', '{}'].includes(stringify(me
 export function RecordText({ content, metadata }: Api.Record): JSX.Element {
   return (
     <>
-      <Prose text={content} />
+      {/* A browser draws nothing for a lone CR. */}
+      <Prose text={content.replace(/\r(?!\n)/g, '\n')} />
       {hasMetadata(metadata) && <Json value={metadata} />}
     </>
   );
@@ -134,7 +135,7 @@ export function Editor({ url, record, onChange }: Props & { record?: Api.Record 
         rows={3}
         code
       />
-      <Conflict link={link} consent={record ? 'Save the fields that I have edited over it' : 'Replace it'} />
+      <Conflict link={link} consent={record ? 'Overwrite it with my edits' : 'Replace it'} />
     </Ask>
   );
 }

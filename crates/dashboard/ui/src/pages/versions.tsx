@@ -35,7 +35,7 @@ const workersOf = ({ queue, version }: Version, { workers }: Fleet) =>
 function standing(of: Version, fleet: Fleet): [state: string, tone: Tone, note?: string] {
   if (of.is_newest) return ['gets new sessions', fleet.isCertain ? 'good' : 'quiet'];
   if (isStranded(of)) return fleet.isCertain ? ['stranded', 'bad'] : ['no worker seen', 'wait'];
-  if (isNeeded(of)) return ['still needed', 'wait', 'until its sessions end or move'];
+  if (isNeeded(of)) return ['still needed', 'wait', 'by its sessions'];
   // A worker that serves several queues has to stay as long as one of them needs it.
   const served = new Set(workersOf(of, fleet).flatMap(({ queues }) => queues));
   const others = fleet.versions.filter((other) => other.version === of.version && served.has(other.queue));
