@@ -40,10 +40,11 @@ export const objectiveLink = (name: string, parameters: Parameters = {}): string
 export const indicatorLink = (indicator: string, parameters: Parameters = {}): string =>
   objectiveLink(indicator, { view: 'indicator', ...parameters });
 
-export function alertLink({ subject, region }: Api.Alert): string {
+export function alertLink({ subject, region, when }: Api.Alert): string {
   if (!subject || !may('sla.read')) return link('/sla');
   const { objective, indicator, covers, period, limit_ms } = subject;
   const scope = { window: period.name, region };
+  if (/^session_(cost_usd|tokens)/.test(when)) return link('/cost', { ...scope, ...covers });
   return objective ? objectiveLink(objective, scope) : indicatorLink(indicator, { ...scope, ...covers, limit_ms });
 }
 

@@ -38,6 +38,8 @@ function inWords({ when }: Api.Alert, value: string): string {
 export const alertValue = (alert: Api.Alert): string =>
   alert.now === null ? 'too little data now' : inWords(alert, alert.now);
 
+const rank = ({ state, severity }: Api.Alert) => 2 * STATES.indexOf(state) + Number(severity !== 'critical');
+
 const causeOf = ({ status }: Api.AlertDelivery) => (status ? `refused with HTTP ${status}` : 'not delivered');
 
 // A sentence for each receiver that does not get what it is sent.
@@ -67,7 +69,7 @@ function detailsOf({ name, delivery }: Receiver): string {
   if (!delivery.failing_since) return '';
   const consequence = name === 'webhook' ? 'Nobody is told of alerts.' : 'Its receiver will take the cluster for down.';
   const cause = `${causeOf(delivery)}${delivery.status ? '' : "; the node's log says why"}`;
-  return `${consequence} Failing since ${time(delivery.failing_since)}, and last ${cause}.`;
+  return `${consequence} Attempts have failed since ${time(delivery.failing_since)}. The last one was ${cause}.`;
 }
 
 function Receivers({ list }: { list: Api.AlertList }): JSX.Element {
@@ -97,7 +99,7 @@ function Receivers({ list }: { list: Api.AlertList }): JSX.Element {
           regionColumn(rows),
           ['State', state],
           ['Last attempt', ({ delivery }) => delivery?.attempted_at && <Time at={delivery.attempted_at} />],
-          may('cluster.read') && ['Sent by', ({ delivery, region }) => nodes.name(delivery?.node, region)],
+          may('cluster.read') && ['Node', ({ delivery, region }) => nodes.name(delivery?.node, region)],
         ]}
       />
     </Panel>
@@ -172,14 +174,14 @@ function AlertTable({ alerts, empty, told }: { alerts: Api.Alert[]; empty: strin
     );
   return (
     <Table
-      rows={alerts.toSorted((a, b) => STATES.indexOf(a.state) - STATES.indexOf(b.state))}
+      rows={alerts.toSorted((a, b) => rank(a) - rank(b))}
       keyOf={({ alert, region }) => JSON.stringify([alert, region])}
       empty={empty}
       columns={[
         ['Alert', (of) => <Name alert={of} />, 'text'],
         regionColumn(alerts),
         ['State', state],
-        ['Value', value, 'text'],
+        ['Value', value],
         told === true && ['Notification', notified],
       ]}
     />

@@ -7,6 +7,7 @@ import { plural } from '../format';
 import { isOfSessions, type Part, type SessionList, searchFor } from '../links';
 import { useLoad } from '../load';
 import type { Series } from './series';
+import type { Column } from './table';
 
 type Figures = Pick<Api.TrendGroup, 'n' | 'failed' | 'max'>;
 // `slot` is the start of one, and `group` the name of one. Without them, it is the whole series.
@@ -54,17 +55,20 @@ export function SessionsLink({ list }: { list: SessionList }): JSX.Element {
   return <a href={list.href}>{list.text}</a>;
 }
 
-// The cell of a table with the sessions of a group.
-export function GroupSessions({ lists }: { lists: SessionList[] }): JSX.Element {
-  return (
-    <span class="row">
-      {lists.map(({ href, text, brief }) => (
-        <a key={href} href={href} title={text}>
-          {brief}
-        </a>
-      ))}
-    </span>
-  );
+// The column of a table of groups that leads to their sessions.
+export function sessionsColumn(
+  series: Series,
+  listsOf: (group: string) => SessionList[],
+): Column<Api.TrendGroup> | false {
+  const cell = ({ name }: Api.TrendGroup) => {
+    const links = listsOf(name).map(({ href, text, brief }) => (
+      <a key={href} href={href} title={text}>
+        {brief}
+      </a>
+    ));
+    return links.length > 0 ? <span class="row">{links}</span> : null;
+  };
+  return series.own !== undefined && [isShared(series) ? `Sessions of ${whoAmI()?.tenant}` : 'Sessions', cell];
 }
 
 export function Behind({ series, limitMs }: { series: Series; limitMs?: number | null }): JSX.Element | null {

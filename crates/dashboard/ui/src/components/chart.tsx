@@ -173,7 +173,7 @@ export function Chart(props: Props): JSX.Element {
         ))}
         {when && <span>{when}</span>}
       </p>
-      {linkOf && <p class="legend destination">{target && `Opens: ${target.text}`}</p>}
+      {linkOf && <p class="destination">{target && `Opens: ${target.text}`}</p>}
     </div>
   );
 }

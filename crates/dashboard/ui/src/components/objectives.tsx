@@ -47,6 +47,18 @@ export function Verdict({ of, isShort }: { of: Api.Objective; isShort: boolean }
   return <State name={of.n > 0 ? 'too little data' : 'no data'} />;
 }
 
+export function Reached({ of, isShort }: { of: Api.Objective; isShort: boolean }): JSX.Element {
+  return (
+    <>
+      <strong>{measure(of, of.value)}</strong>
+      {isShort && <small>in part</small>}
+    </>
+  );
+}
+
+// Too few measurements tell as little about the budget as about the objective.
+export const hasBudget = (of: Api.Objective): boolean => of.state !== 'insufficient_data' && of.budget_left !== null;
+
 export function Budget({ left, isShort }: { left: number | null; isShort: boolean }): JSX.Element {
   if (left === null || (isShort && left >= 0)) return <>{NONE}</>;
   return (
@@ -103,7 +115,9 @@ export function ByRegion({ report }: { report: Api.ServiceLevels }): JSX.Element
 export function Outages({ report }: { report: Api.ServiceLevels }): JSX.Element {
   const { outages, downtime_minutes: downtime, period } = report;
   const when = period ? ` in ${windowName(period.name)}` : '';
-  const none = isPartial(report) ? `Those that have answered know of no outage${when}.` : `No outage${when}.`;
+  const none = isPartial(report)
+    ? `Those that have answered know of no outage${when}.`
+    : `No outage was recorded${when}.`;
   const total = `${isPartial(report) ? 'at least ' : ''}${ms(60_000 * (downtime ?? 0))} of downtime`;
   return (
     <Panel title="Outages" aside={downtime ? <span class="quiet">{total}</span> : null}>

@@ -45,8 +45,9 @@ export async function getSeries(parameters: Parameters, signal: AbortSignal, cov
   return { ...series, own, others: Math.max(0, measured - measuredIn(own, own.total)) };
 }
 
+// A share is rounded down, so that it never appears to reach a target that it misses, nor 100 % after an outage.
 export const measure = ({ unit }: Pick<Objective, 'unit'>, value: number | null): string =>
-  unit === 'share' ? percent(value) : ms(value);
+  unit === 'share' ? percent(value && Math.floor(value * 1e5 + 1e-6) / 1e5, 3) : ms(value);
 
 // A number of measurements. From feature level 5 on, those of uptime are seconds.
 export function amount(report: ServiceLevels, indicator: string, n: number | null): string {

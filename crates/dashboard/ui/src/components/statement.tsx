@@ -7,7 +7,7 @@ import { count } from '../format';
 import { useLoad } from '../load';
 import { changed } from '../location';
 import { Download } from './download';
-import { Missing, Panel, State } from './layout';
+import { Empty, Missing, Panel, State } from './layout';
 import { Await } from './loaded';
 import { costOf, isPartial } from './series';
 import { Table } from './table';
@@ -23,24 +23,28 @@ function Groups({ groups, title, isShort }: GroupsProps): JSX.Element {
     if (key.tenant) return <a href={changed({ tenant: text })}>{text}</a>;
     return text || <span class="quiet">no {title.toLowerCase()}</span>;
   };
+  if (groups.length === 0)
+    return <Empty>No session ran and no model was called{isShort && ' in the regions that have answered'}.</Empty>;
   const hasSessions = groups.some(({ sessions }) => sessions);
   return (
-    <Table
-      rows={groups.toSorted((a, b) => b.cost_microusd - a.cost_microusd)}
-      keyOf={({ key }) => JSON.stringify(key)}
-      empty={`No ${title.toLowerCase()} was used${isShort ? ' in the regions that have answered' : ''}.`}
-      columns={[
-        [title, name, 'text'],
-        hasSessions && ['Started', ({ sessions }) => count(sessions?.started), 'number'],
-        hasSessions && ['Completed', ({ sessions }) => count(sessions?.completed), 'number'],
-        hasSessions && ['Failed', ({ sessions }) => count(sessions?.failed), 'number'],
-        hasSessions && ['Canceled', ({ sessions }) => count(sessions?.canceled), 'number'],
-        ['Calls', (group) => count(group.calls), 'number'],
-        ['Tokens in', (group) => count(group.tokens_in), 'number'],
-        ['Tokens out', (group) => count(group.tokens_out), 'number'],
-        ['Cost', (group) => <strong>{costOf(group, isShort)}</strong>, 'number'],
-      ]}
-    />
+    <>
+      <h3 class="label">By {title.toLowerCase()}</h3>
+      <Table
+        rows={groups.toSorted((a, b) => b.cost_microusd - a.cost_microusd)}
+        keyOf={({ key }) => JSON.stringify(key)}
+        columns={[
+          ['Name', name, 'text'],
+          hasSessions && ['Started', ({ sessions }) => count(sessions?.started), 'number'],
+          hasSessions && ['Completed', ({ sessions }) => count(sessions?.completed), 'number'],
+          hasSessions && ['Failed', ({ sessions }) => count(sessions?.failed), 'number'],
+          hasSessions && ['Canceled', ({ sessions }) => count(sessions?.canceled), 'number'],
+          ['Calls', (group) => count(group.calls), 'number'],
+          ['Tokens in', (group) => count(group.tokens_in), 'number'],
+          ['Tokens out', (group) => count(group.tokens_out), 'number'],
+          ['Cost', (group) => <strong>{costOf(group, isShort)}</strong>, 'number'],
+        ]}
+      />
+    </>
   );
 }
 

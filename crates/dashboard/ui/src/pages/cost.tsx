@@ -3,7 +3,7 @@
 import type { JSX } from 'preact';
 import { type Parameters, withQuery } from '../api';
 import type { Trend } from '../api.generated';
-import { GroupSessions, sessionsIn } from '../components/behind';
+import { sessionsColumn, sessionsIn } from '../components/behind';
 import { Chart, type Line, PALETTE } from '../components/chart';
 import { Download } from '../components/download';
 import {
@@ -64,7 +64,7 @@ function Groups({ series, by }: { series: Series; by: string }): JSX.Element {
   const hasChildren =
     by === 'workflow' && groups.some((of) => (of.cost_with_children_microusd ?? 0) > of.cost_microusd);
   // Sessions cannot be searched by the other groupings, so every row would open the same list.
-  const isSearchable = series.own !== undefined && (['workflow', 'region'].includes(by) || by.startsWith(LABEL));
+  const isSearchable = ['workflow', 'region'].includes(by) || by.startsWith(LABEL);
   return (
     <Table
       rows={groups}
@@ -93,10 +93,7 @@ function Groups({ series, by }: { series: Series; by: string }): JSX.Element {
               </span>
             ),
         ],
-        isSearchable && [
-          'Sessions',
-          ({ name: group }) => <GroupSessions lists={[sessionsIn(series, {}, { group }) ?? []].flat()} />,
-        ],
+        isSearchable && sessionsColumn(series, (group) => [sessionsIn(series, {}, { group }) ?? []].flat()),
       ]}
     />
   );

@@ -3,7 +3,7 @@
 import type { JSX } from 'preact';
 import { may, type Parameters } from '../api';
 import type * as Api from '../api.generated';
-import { Behind, GroupSessions, notableIn, sessionsIn } from '../components/behind';
+import { Behind, notableIn, sessionsColumn, sessionsIn } from '../components/behind';
 import { Chart, type Line } from '../components/chart';
 import {
   Filters,
@@ -20,6 +20,7 @@ import {
   Budget,
   Gaps,
   getReport,
+  hasBudget,
   indicatorName,
   Outages,
   promise,
@@ -51,7 +52,7 @@ type Subject = { report: Api.ServiceLevels; objective?: Api.Objective; covers: S
 // `limitMs` is the target of the objective, or the limit of the alert that has led here.
 type Props = Subject & { limitMs: number | null };
 
-const rate = (value: number | null) => (value === null ? NONE : `${Number(value.toFixed(2))} ×`);
+const rate = (value: number | null) => (value === null ? NONE : `${Number(value.toFixed(2))}×`);
 
 function Histogram({ series, limitMs }: Props): JSX.Element {
   const { histogram } = series.total;
@@ -112,8 +113,9 @@ function Totals({ report, objective, series }: Props): JSX.Element {
     );
   }
   const { state, target, burn, exhausted_in_seconds: exhausted, worst_minute: worst } = objective;
-  const isOverspent = (total.budget_left ?? 0) < 0;
-  const outlook = exhausted ? `used up in ${ms(1000 * exhausted)}` : worst && `worst minute at ${time(worst.at)}`;
+  const isOverspent = hasBudget(objective) && (total.budget_left ?? 0) < 0;
+  const worstAt = worst && Boolean(total.missed) && `worst minute at ${time(worst.at)}`;
+  const outlook = exhausted ? `used up in ${ms(1000 * exhausted)}` : worstAt;
   return (
     <div class="stats">
       <Stat
@@ -121,7 +123,7 @@ function Totals({ report, objective, series }: Props): JSX.Element {
         value={measure(objective, objective.value)}
         tone={state === 'breached' ? 'bad' : state === 'met' && !isShort && 'good'}
       >
-        target {measure(objective, target)}
+        {isShort && 'in part; '}target {measure(objective, target)}
       </Stat>
       <Stat label="Missed the target" value={total.missed === null ? NONE : atLeast(total.missed, isShort, show)}>
         of {show(measured)}
@@ -129,7 +131,9 @@ function Totals({ report, objective, series }: Props): JSX.Element {
       </Stat>
       <Stat
         label="Error budget left"
-        value={isOverspent ? 'overspent' : isShort ? 'not known' : percent(total.budget_left, 0)}
+        value={
+          isOverspent ? 'overspent' : isShort || !hasBudget(objective) ? 'not known' : percent(total.budget_left, 0)
+        }
         tone={isOverspent && 'bad'}
       >
         {outlook}
@@ -222,11 +226,12 @@ function Groups(props: Props & { asked: Parameters; query: URLSearchParams }): J
           hasDurations && ['P50', (group) => ms(group.p50), 'number'],
           hasDurations && ['P95', (group) => ms(group.p95), 'number'],
           hasDurations && ['P99', (group) => ms(group.p99), 'number'],
-          !!objective && ['Budget left', (group) => <Budget left={group.budget_left} isShort={isPartial(series)} />],
-          !!series.own && [
-            'Sessions',
-            ({ name: group }) => <GroupSessions lists={notableIn(series, limitMs, { group })} />,
-          ],
+          !!objective &&
+            hasBudget(objective) && [
+              'Budget left',
+              (group) => <Budget left={group.budget_left} isShort={isPartial(series)} />,
+            ],
+          sessionsColumn(series, (group) => notableIn(series, limitMs, { group })),
         ]}
       />
       <Pager query={query} next={series.next_offset?.toString()} />

@@ -12,9 +12,11 @@ import {
   ByRegion,
   Gaps,
   getReport,
+  hasBudget,
   Outages,
   objectiveKey,
   promise,
+  Reached,
   regionName,
   Takeovers,
   Verdict,
@@ -22,7 +24,7 @@ import {
 import { amount, CostTotals, isPartial, measure, monthName } from '../components/series';
 import { AllTenants, Statement } from '../components/statement';
 import { Table } from '../components/table';
-import { percent, time } from '../format';
+import { time } from '../format';
 import { objectiveLink } from '../links';
 import { useLoad } from '../load';
 import { link, type PageProps } from '../location';
@@ -31,6 +33,8 @@ import { link, type PageProps } from '../location';
 const MONTHS_KEPT = 14;
 // Single calls are kept for the current month and two full ones.
 const MONTHS_OF_CALLS = 3;
+// A printed report has to say on which day and in which zone its times are.
+const DATED = new Intl.DateTimeFormat(undefined, { dateStyle: 'medium', timeStyle: 'long', hourCycle: 'h23' });
 
 // The last months, newest first, by the clock of the cluster.
 function lastMonths(at: string, length: number): string[] {
@@ -92,11 +96,11 @@ function Objectives({ report, month, tenant }: MonthProps): JSX.Element {
       columns={[
         ['Objective', name, 'text'],
         ['State', (of) => <Verdict of={of} isShort={isShort} />],
-        ['Reached', (of) => measure(of, of.value), 'number'],
+        ['Reached', (of) => (of.value === null ? null : <Reached of={of} isShort={isShort} />), 'number'],
         ['Measured', (of) => ifMeasured(of, of.n), 'number'],
         ['Failed', (of) => ifMeasured(of, of.failed), 'number'],
-        ['Within target', (of) => percent(of.compliance), 'number'],
-        ['Budget left', (of) => (of.budget_left === null ? null : <Budget left={of.budget_left} isShort={isShort} />)],
+        ['Within target', (of) => measure({ unit: 'share' }, of.compliance), 'number'],
+        ['Budget left', (of) => (hasBudget(of) ? <Budget left={of.budget_left} isShort={isShort} /> : null)],
       ]}
     />
   );
@@ -136,7 +140,7 @@ function Month({ report, month, tenant }: MonthProps): JSX.Element {
 
 function describe({ at, period, records_since: since }: Api.ServiceLevels): string {
   const isLate = since && period && Date.parse(since) > Date.parse(period.since);
-  const bounds = [isLate && `recorded since ${time(since)}`, !period?.past && `as of ${time(at)}`];
+  const bounds = [isLate && `recorded since ${time(since)}`, `as of ${DATED.format(new Date(at))}`];
   return `${[`${monthName(period?.since ?? at)} (months are those of UTC)`, ...bounds.filter(Boolean)].join(', ')}.`;
 }
 

@@ -11,13 +11,15 @@ import {
   ByRegion,
   Gaps,
   getReport,
+  hasBudget,
   indicatorName,
   objectiveKey,
   promise,
+  Reached,
   regionName,
   Verdict,
 } from '../components/objectives';
-import { amount, isPartial, measure, Windows, windowName } from '../components/series';
+import { amount, isPartial, Windows, windowName } from '../components/series';
 import { Table } from '../components/table';
 import { ms } from '../format';
 import { indicatorLink, objectiveLink } from '../links';
@@ -46,12 +48,12 @@ function Objectives({ report, window }: { report: Api.ServiceLevels; window: str
       columns={[
         ['Objective', name, 'text'],
         ['State', (of) => <Verdict of={of} isShort={isShort} />],
-        ['Value', (of) => (of.value === null ? null : <strong>{measure(of, of.value)}</strong>), 'number'],
+        ['Value', (of) => (of.value === null ? null : <Reached of={of} isShort={isShort} />), 'number'],
         ['P50', (of) => ms(of.p50), 'number'],
         ['P95', (of) => ms(of.p95), 'number'],
         ['P99', (of) => ms(of.p99), 'number'],
         ['Measured', (of) => (of.n > 0 ? amount(report, of.indicator, of.n) : null), 'number'],
-        ['Budget left', (of) => (of.budget_left === null ? null : <Budget left={of.budget_left} isShort={isShort} />)],
+        ['Budget left', (of) => (hasBudget(of) ? <Budget left={of.budget_left} isShort={isShort} /> : null)],
       ]}
     />
   );
