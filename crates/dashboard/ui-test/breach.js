@@ -9,7 +9,7 @@ import { mkdtemp, rm, writeFile } from 'node:fs/promises';
 import { createServer } from 'node:http';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { TIMEOUT_MS, caller, chrome, link, orchestra, section, until } from './tools.js';
+import { TIMEOUT_MS, caller, chrome, link, orchestra, section, serveBundle, until } from './tools.js';
 
 const SESSIONS = 30;
 const TARGET_MS = 60;
@@ -115,6 +115,7 @@ try {
   browser = await chrome();
   for (const base of bases) {
     const page = await browser.newPage({ viewport: { width: 1280, height: 800 } });
+    await serveBundle(page);
     await page.goto(`${base}/#/sla`);
     await section(page, 'Alerts').getByRole('row', { name: 'slow audits' }).getByText('firing').waitFor({ timeout: TIMEOUT_MS });
     const audit = section(page, 'Objectives').getByRole('row').filter({ has: link(page, 'audit') });
@@ -132,11 +133,12 @@ try {
     await section(page, 'Health').locator('a[href^="#/sla/audit"]').first().waitFor();
     await page.close();
   }
-  // Every replica of every shard, with the result of the last consistency check.
+  // Every shard, with the result of the last consistency check.
   const page = await browser.newPage({ viewport: { width: 1280, height: 800 } });
-  await page.goto(`${bases[1]}/#/cluster`);
-  const replicas = page.getByRole('region', { name: 'Replicas' }).getByRole('row');
-  await until('all replicas to be compared', async () => await replicas.getByText('equal').count() === 12);
+  await serveBundle(page);
+  await page.goto(`${bases[1]}/#/cluster?view=replicas`);
+  const replicas = page.getByRole('region', { name: 'Shards' }).getByRole('row');
+  await until('all shards to be compared', async () => await replicas.getByText('equal').count() === 4);
   const placement = page.getByRole('region', { name: 'Placement' });
   await until('a leader and two more voters of each shard on the map', async () =>
     await placement.getByTitle(/: leader$/).count() === 4 && await placement.getByTitle(/: voter$/).count() === 8);

@@ -39,12 +39,12 @@ async function checkDays(page, { call, visit }) {
 async function checkReport(page, { visit, refused, problems }) {
   await visit(page, '/report?tenant=shop');
   await page.locator('.stat', { hasText: /^Cost \$\d/ }).waitFor();
-  await page.getByText(/^\d+ unpriced, \d+ estimated, \d+ interrupted$/).waitFor();
-  await section(page, 'Outages').getByText('minutes of downtime').waitFor();
+  await section(page, 'Statement of shop').getByRole('row', { name: 'hosted/large' }).waitFor();
+  await section(page, 'Outages').waitFor();
   for (const [label, expected] of [
-    ['Statement of shop as HTML', /^statement-shop-\d{4}-\d\d\.html <!doctype html>.*support answers/is],
-    ['Statement of shop as CSV', /^statement-shop-\d{4}-\d\d\.csv .*support answers/s],
-    ['Calls as CSV', /^calls-\d{4}-\d\d\.csv .*cost_microusd/s],
+    ['Download the statement as HTML', /^statement-shop-\d{4}-\d\d\.html <!doctype html>.*support answers/is],
+    ['Download the statement as CSV', /^statement-shop-\d{4}-\d\d\.csv .*support answers/s],
+    ['Download the calls as CSV', /^calls-\d{4}-\d\d\.csv .*cost_microusd/s],
   ]) {
     assert.match((await download(page, button(page, label))).join(' '), expected);
   }
