@@ -2,7 +2,7 @@
 
 import assert from 'node:assert/strict';
 import { TOKEN } from './shop.js';
-import { button, link, until } from './tools.js';
+import { button, link, outcomes, until } from './tools.js';
 
 const REFUNDS = `
 name: refunds
@@ -21,6 +21,19 @@ steps:
 // As text, because JavaScript would round the account.
 const SMALL = '{"amount":60,"account":1234567890123456789,"to":"<b>Ann</b>\\u202e\\u200b\\u00a0\\udb40\\udc41"}';
 const LARGE = `{"amount":9000,"reason":"${'word '.repeat(2000)}end"}`;
+
+async function checkDollars(page, { call, visit, refused }) {
+  const { id } = await call('POST', '/v1/sessions', { workflow: 'catalogue' });
+  await visit(page, `/sessions/${id}`);
+  const card = page.getByRole('article', { name: `Budget of ${id}` });
+  await card.getByLabel('Add US dollars').fill('0.0001');
+  await button(card, 'Resume').click();
+  assert.match(await card.getByRole('alert').textContent(), /^\$0\.\d+ of \$0\.0011 would be spent/);
+  await refused(409);
+  await card.getByLabel('Add US dollars').fill('2');
+  await button(card, 'Resume').click();
+  await outcomes(page).getByText('with another $2.00').waitFor();
+}
 
 export async function checkApprovals({ base, call, open, visit, sound, refused }) {
   for (const source of [REFUNDS, SINGLE]) await call('POST', '/v1/workflows', source);
@@ -113,5 +126,6 @@ export async function checkApprovals({ base, call, open, visit, sound, refused }
   assert.equal((await call('GET', `/v1/sessions/${newest.id}`)).status, 'completed');
   await link(page, 'First page').click();
   await link(page, 'Next page').waitFor();
+  await checkDollars(page, { call, visit, refused });
   await page.close();
 }

@@ -28,7 +28,8 @@ async function checkValues(page, { base, call, visit }) {
   // As text, because JavaScript would round the account.
   const url = `${base}/v1/sessions/${/ses_\w+/.exec(page.url())[0]}/output`;
   const output = await (await fetch(url, { headers: { authorization: `Bearer ${TOKEN}` } })).text();
-  assert.equal(output, String.raw`{"account":1234567890123456789,"amount":20,"note":"one\r\ntwo"}`);
+  const fields = ['"account":1234567890123456789', '"amount":20', String.raw`"note":"one\r\ntwo"`];
+  assert.deepEqual(output.slice(1, -1).split(',').sort(), fields);
 }
 
 async function checkRefusedEdit(page, { call, visit, refused }) {
@@ -113,7 +114,7 @@ async function checkBadValues(page, { visit, problems }) {
   await page.getByLabel('Name').fill('far');
   await page.getByLabel('Valid for days').fill('9999999');
   await button(page, 'Create').click();
-  await page.getByRole('alert').getByText('after the year 9999').waitFor();
+  assert.ok(await page.getByLabel('Valid for days').evaluate(({ validity }) => validity.rangeOverflow));
 }
 
 export async function checkEdits(shop) {

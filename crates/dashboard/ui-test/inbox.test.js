@@ -15,16 +15,18 @@ roles = ${JSON.stringify(roles)}
 const CONFIG = `${entry('ann', ['tenant-admin'])}${entry('bob', ['approver'])}`;
 const RULES = { plain: undefined, other: { not: 'starter' }, two: { count: 2 }, special: { role: 'approver' } };
 
+function sourceOf(name) {
+  const steps = [
+    { id: 'note', value: 'input' },
+    { id: 'allow', wait: { approval: 'note', by: RULES[name] } },
+  ];
+  return JSON.stringify({ name, steps });
+}
+
 async function openInbox({ directory, running, open }) {
   const base = await startNode(directory, CONFIG, running);
   const [ann, bob] = ['ann', 'bob'].map((name) => caller(base, { authorization: `Bearer ${tokenOf(name)}` }));
-  for (const [name, by] of Object.entries(RULES)) {
-    const steps = [
-      { id: 'note', value: 'input' },
-      { id: 'allow', wait: { approval: 'note', by } },
-    ];
-    await ann('POST', '/v1/workflows', JSON.stringify({ name, steps }));
-  }
+  for (const name of Object.keys(RULES)) await ann('POST', '/v1/workflows', sourceOf(name));
   const waiting = async () => {
     const { approvals, paused = [] } = await ann('GET', '/v1/inbox?limit=100');
     return [...approvals, ...paused].map(({ session }) => session);
@@ -197,3 +199,20 @@ scenario('a card keeps what was typed, and offers what its rule allows', async (
   await checkRules(inbox);
   await checkPauses(inbox, tools.sound);
 });
+
+scenario(
+  'on a node without tokens, the tenant is not named as the approver',
+  async ({ directory, running, open, visit }) => {
+    const base = await startNode(directory, '', running);
+    const call = caller(base);
+    await call('POST', '/v1/workflows', sourceOf('plain'));
+    const { id } = await call('POST', '/v1/sessions', { workflow: 'plain', input: 1 });
+    const page = await open(base, `/sessions/${id}`);
+    await button(page, 'Approve').click();
+    await page.locator('.decided').getByText('Approved').waitFor();
+    assert.doesNotMatch(await page.locator('main').innerText(), /\bdefault\b/);
+    await visit(page, `/sessions/${id}?view=events`);
+    await page.getByText('approval decided').waitFor();
+    assert.doesNotMatch(await page.locator('main').innerText(), /\bdefault\b/);
+  },
+);

@@ -123,7 +123,9 @@ function Slot({ item, isGone, isLate, onLeave }: SlotProps): JSX.Element {
       setPhase(undefined);
       return sentence;
     } catch (error) {
-      refusedAt = performance.now();
+      // The refusal appears at the end of the card, and is scrolled to unless that is in view.
+      const end = slot.current?.getBoundingClientRect().bottom ?? 0;
+      if (end < MOVED_PIXELS || end > innerHeight + MOVED_PIXELS / 2) refusedAt = performance.now();
       setPhase('refused');
       throw error;
     }
