@@ -12,6 +12,7 @@ import { Notice } from './layout';
 
 type Input = NonNullable<Workflow['inputs']>[number];
 
+const ROWS_MAX = 8;
 const YES_NO: [string, string][] = [
   ['false', 'no'],
   ['true', 'yes'],
@@ -39,7 +40,8 @@ function InputField({ input, isDropped }: { input: Input; isDropped: boolean }):
     : [description, kind, !required && 'optional'].filter(Boolean).join(' · ');
   const common = { label: name || 'Input', name: fieldName(input), hint, required: required && !isDropped };
   if (type === 'boolean') return <Field {...common} follows value={presetOf(input) || 'false'} options={YES_NO} />;
-  const rows = input === WHOLE ? 4 : isJson || type === 'string' ? 2 : undefined;
+  const lines = Math.max(input === WHOLE ? 4 : 2, Math.min(ROWS_MAX, presetOf(input).split('\n').length));
+  const rows = isJson || type === 'string' ? lines : undefined;
   return <Field {...common} follows value={presetOf(input)} rows={rows} code={type !== 'string'} />;
 }
 

@@ -57,7 +57,7 @@ function Filters({ query }: { query: URLSearchParams }): JSX.Element {
   ];
   return (
     <Search query={query} onSearch={search}>
-      <Field label="Text or id" {...field('text')} type="search" placeholder="input, error, label …" />
+      <Field label="Text or id" {...field('text')} type="search" placeholder="input, error …" />
       <Field label="Workflow" {...field('workflow')} />
       <Field label="Label" {...field('label')} placeholder="key=value" />
       <Field label="Started after" {...field('since')} type="datetime-local" />

@@ -5,9 +5,9 @@ import { get, getExact, getWorkflows, may, type Parameters, path, whoAmI, withQu
 import type * as Api from '../api.generated';
 import { Difference } from '../components/difference';
 import { Graph } from '../components/graph';
-import { Empty, Head, Missing, Panel, Tabs, Time } from '../components/layout';
+import { Empty, Head, Missing, missingRegions, Panel, Tabs, Time } from '../components/layout';
 import { Await } from '../components/loaded';
-import { CostTotals, getSeries, Outcomes, Percentiles, Windows } from '../components/series';
+import { CostTotals, getSeries, isPartial, Outcomes, Percentiles, SeriesGaps, Windows } from '../components/series';
 import { findSessions, SessionTable } from '../components/sessions';
 import { StartForm } from '../components/start';
 import { Table } from '../components/table';
@@ -41,6 +41,11 @@ async function byWorkflow(indicator: string, window: string, signal: AbortSignal
 
 const groupsOf = (pages: Api.Trend[] = []) =>
   new Map(pages.flatMap(({ groups }) => groups.map((group) => [group.name, group])));
+
+const gapsOf = (series: Api.Trend[]) => ({
+  missing_regions: missingRegions(series),
+  nodes_missing: [...new Set(series.flatMap(({ nodes_missing: nodes }) => nodes))],
+});
 
 function FailedShare({ workflow, ran, since }: { workflow: string; ran: Api.TrendGroup; since?: string }): JSX.Element {
   const share = ran.failed / (ran.n + ran.failed);
@@ -79,7 +84,7 @@ export function Workflows({ query }: PageProps): JSX.Element {
       <Await loaded={loaded}>
         {(workflows) => (
           <div class="panel">
-            <Await loaded={figures}>{(pages) => <Missing what="figures" from={pages.flat()} />}</Await>
+            <Await loaded={figures}>{(pages) => <SeriesGaps what="figures" series={gapsOf(pages.flat())} />}</Await>
             <Table
               rows={workflows.map((workflow) => ({ ...workflow, ran: ended.get(workflow.name) }))}
               keyOf={({ name }) => name}
@@ -129,13 +134,13 @@ function Figures({ workflow, window }: { workflow: string; window: string }): JS
       <Await loaded={series}>
         {(found) => (
           <>
-            <Missing what="figures" from={found} />
-            <CostTotals cost={found[1].total}>
+            <SeriesGaps what="figures" series={gapsOf(found)} />
+            <CostTotals cost={found[1].total} isShort={isPartial(found[1])}>
               {usd(found[1].total.cost_with_children_microusd)} with children
             </CostTotals>
             <div class="halves">
               <Panel title="Sessions">
-                <Outcomes series={found[0]} workflow={workflow} />
+                <Outcomes series={found[0]} />
               </Panel>
               <Panel title="Duration">
                 <Percentiles series={found[0]} />

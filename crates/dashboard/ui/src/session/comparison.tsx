@@ -95,12 +95,12 @@ function Side({ session, original, scores, namesEvaluation }: SideProps): JSX.El
             </a>
           )}
         </p>
-        <p class="session">
+        <div class="session">
           <a href={sessionLink(id)}>
             {workflow}
             {version && `, version ${version}`} <span class="id">{id}</span>
           </a>
-        </p>
+        </div>
       </div>
       <Facts
         facts={[

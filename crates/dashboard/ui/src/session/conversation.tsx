@@ -7,7 +7,7 @@ import type * as Api from '../api.generated';
 import { Empty, Notice, State, Time, toneOf } from '../components/layout';
 import { Await } from '../components/loaded';
 import { Json, Prose, Value } from '../components/values';
-import { count, ms, plural, time, took, usd } from '../format';
+import { count, ms, plain, plural, took, usd } from '../format';
 import { isObject, reordered } from '../json';
 import { useLoad } from '../load';
 import { sessionLink } from '../location';
@@ -256,7 +256,8 @@ export function Entry({ isTerse, ...props }: StepProps & { isTerse?: boolean }):
       <Live {...props} />
       {waitsFor?.map(({ waits_for: what }) => (
         <p key={what} class="quiet">
-          Waits for {what.replace(/\+?\d{4,}-\d\d-\d\dT[\d:.]+Z/g, time)}.
+          Waits for{' '}
+          {what.split('`').map((piece, place) => (place % 2 ? <code key={place}>{piece}</code> : plain(piece)))}.
         </p>
       ))}
     </article>
@@ -286,6 +287,7 @@ function Input({ session: { workflow, version, input, input_url: url } }: { sess
     once: true,
   });
   const value = useMemo(() => reordered(input, data?.inputs?.map(({ name }) => name) ?? []), [input, data]);
+  if (input === null && !url) return <p class="quiet">None.</p>;
   return <Value value={value} url={url} name="input" />;
 }
 

@@ -17,8 +17,6 @@ export type ForkPlan = {
 
 // What a copy must not lose.
 const WORK = ['step_completed', 'tools_called', 'result_saved', 'approval_decided', 'signal_received', 'child_started'];
-// What the failure of a handler is called if it has not caught an answer.
-const ANSWER_FAILURES = ['rejected', 'wait_timeout'];
 
 const isRejection = (event?: SessionEvent) => event?.type === 'approval_decided' && event.data.decision === 'reject';
 
@@ -83,12 +81,13 @@ export function planFork(events: SessionEvent[], steps: Step[]): ForkPlan | unde
   const isTask = steps.some(({ id, kind }) => id === end.step && kind === 'task');
   const undone = isTask ? setback(events, ownBefore(end.step, end.seq)) : undefined;
   const canUndo = undone !== undefined && !events.slice(undone.seq, end.seq).some(isWork);
-  if (isTask && !canUndo && ANSWER_FAILURES.includes(code)) return undefined;
+  // A retry keeps the answers that a handler has got, so only leaving the question out asks it again.
+  const isRefused = undone !== undefined && asks(undone);
+  if (isRefused && !canUndo) return undefined;
   const isDecided = !isTask && isRejection(decision) && decision?.step === end.step;
   const { seq: first } = (canUndo && undone) || (isDecided && decision) || attempt || end;
 
   if (!cutShort.some((step) => hasDeadline(step, ownBefore(step.id, first))))
     return { at: first - 1, isRetried: false, repeatsChildren };
-  // A retry keeps the answers that a handler has got.
-  return undone?.type === 'result_saved' || !undone ? retried : undefined;
+  return isRefused ? undefined : retried;
 }

@@ -1,7 +1,7 @@
 // The page of a session. What a reader came for is first: why it has failed, or what it needs from a person.
 
 import type { JSX } from 'preact';
-import { may, post } from '../api';
+import { getLocal, isRouted, may, post } from '../api';
 import type * as Api from '../api.generated';
 import { Ask } from '../components/actions';
 import { Decisions } from '../components/decisions';
@@ -10,8 +10,9 @@ import { Facts, Head, Notice, State, Tabs, Time } from '../components/layout';
 import { Await } from '../components/loaded';
 import { Labels, userLabels } from '../components/sessions';
 import { count, ms, plain, plural, took, usd } from '../format';
-import { refresh } from '../load';
+import { refresh, useLoad } from '../load';
 import { link, type PageProps, sessionLink } from '../location';
+import { ownerOf, type Region } from '../pages/regions/world';
 import { Events, PathTaken, Profile } from './analysis';
 import { Trials } from './comparison';
 import { Conversation } from './conversation';
@@ -37,6 +38,16 @@ const idLink = (id?: string) =>
       {id}
     </a>
   );
+
+// At a router, the region that the id of a session names by its number.
+function useRegion(id: string): Region | undefined {
+  const isKnown = isRouted() && may('cluster.read');
+  const { data, isStale } = useLoad(['session-regions', isKnown], async (signal) =>
+    isKnown ? getLocal<{ regions: (Region & { number: number })[] }>('/v1/regions', signal) : null,
+  );
+  const own = Number.parseInt(id.slice('ses_'.length, 'ses_00'.length), 36);
+  return isStale ? undefined : data?.regions.find(({ number }) => number === own);
+}
 
 function Actions({ store: { id, url }, session }: Props): JSX.Element | null {
   if (hasEnded(session)) return null;
@@ -78,7 +89,7 @@ function Actions({ store: { id, url }, session }: Props): JSX.Element | null {
   );
 }
 
-function Summary({ store, session }: Props): JSX.Element {
+function Summary({ store, session, region }: Props & { region?: Region }): JSX.Element {
   const origin = store.events.findLast(({ type }) => type === 'session_imported')?.data.origin;
   const { id, usage, parent, children, progress } = session;
   const own = children ? ', with children' : '';
@@ -86,6 +97,7 @@ function Summary({ store, session }: Props): JSX.Element {
     <Facts
       facts={[
         ['Started', <Time key="at" at={session.created_at} />],
+        ['Region', region?.name],
         ['Version', session.version],
         ['By', session.labels['orchestra.starter']],
         ['Copy of', idLink(origin)],
@@ -112,6 +124,7 @@ function Summary({ store, session }: Props): JSX.Element {
 export function SessionPage({ name: id, query }: PageProps): JSX.Element {
   const [store, loaded] = useSession(id);
   const { description: session } = store;
+  const region = useRegion(id);
   const asked = query.get('view') ?? '';
   const view = (Object.hasOwn(VIEWS, asked) ? asked : '') as keyof typeof VIEWS;
   const [, View] = VIEWS[view];
@@ -131,6 +144,9 @@ export function SessionPage({ name: id, query }: PageProps): JSX.Element {
         {session && <Actions store={store} session={session} />}
         {session && <AskScore url={store.url} />}
       </Head>
+      <Notice>
+        {region && !ownerOf(region) && `No cluster answers for the sessions of ${region.name}, of which this is one.`}
+      </Notice>
       <Await loaded={loaded}>
         {(session) => {
           const { paused, coming, queued, error, workflow, usage } = session;
@@ -143,7 +159,7 @@ export function SessionPage({ name: id, query }: PageProps): JSX.Element {
               <Notice tone="wait">
                 {session.status === 'canceled' && error?.message && `Canceled: ${error.message}`}
               </Notice>
-              <Summary store={store} session={session} />
+              <Summary store={store} session={session} region={region} />
               <Review session={session} />
               <Notice tone="wait">{queued && `Waits for ${plain(queued)}.`}</Notice>
               <Notice tone="wait">{paused?.reason === 'parent' && 'It goes on when its parent does.'}</Notice>
