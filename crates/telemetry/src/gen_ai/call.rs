@@ -138,7 +138,7 @@ mod tests {
         let provider = TracedProvider::new(Wire::Gemini, url, Some("google"));
         let usage = Usage { tokens_in: 9, tokens_out: 4, cost_microusd: 7 };
         let report = &Report { usage, token_details, ..Report::default() };
-        let provider = Some(&provider).filter(|_| call.provider == "main");
+        let provider = (call.provider == "main").then_some(&provider);
         let call = ModelCall { call, report, request, role: None, provider, calls_tools: false };
         call.attributes().into_iter().map(|(name, value)| (name, value.to_json())).collect()
     }
