@@ -170,7 +170,7 @@ fn router() -> Router {
 }
 
 /// A router whose only role, `default`, has this provider.
-pub(crate) fn router_of(provider: Arc<dyn providers::Provider>) -> Router {
+pub(crate) fn router_of(provider: Arc<dyn Provider>) -> Router {
     let provider = ProviderOptions { provider, concurrency: 1, breaker: BreakerOptions::default() };
     let link = Link { provider: "silent".into(), model: "m".into() };
     let options = RouterOptions {
