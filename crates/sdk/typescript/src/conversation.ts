@@ -85,6 +85,8 @@ export class Turn implements Conversation {
   readonly runs: (() => Promise<AgentRun | undefined>)[] = [];
   /** Asks the model of such an agent. */
   summarize?: (prompt: string) => Promise<string>;
+  /** Why the latest stream of a model has failed. */
+  streamError?: unknown;
   readonly #task: Task;
   readonly #strands: Strands;
   readonly #link: Link;
@@ -215,6 +217,16 @@ export class Turn implements Conversation {
       set: Object.fromEntries(Object.entries(present).filter(([key]) => isUntouched(key))),
       remove: Object.keys(before).filter((key) => !Object.hasOwn(present, key) && isUntouched(key)),
     });
+  }
+
+  /** The AI SDK throws without a cause after a stream has failed, but the node must see if the history was refused. */
+  async run<T>(handler: () => Promise<T>): Promise<T> {
+    try {
+      return await handler();
+    } catch (error) {
+      if (error instanceof Error && error.name === "AI_NoOutputGeneratedError") error.cause ??= this.streamError;
+      throw error;
+    }
   }
 
   async end(output: unknown): Promise<void> {

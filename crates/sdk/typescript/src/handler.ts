@@ -143,7 +143,7 @@ export function callHandler(handler: Handler, run: Run, supplied: Supplied): Pro
   const takeTurn = async () => {
     turn = new Turn(task, parts.strands, await task.run(OPENING, () => ({})), supplied.callConversation);
     parts.turn = turn;
-    const output = await handle();
+    const output = await turn.run(handle);
     await turn.end(output);
     return output;
   };

@@ -3,6 +3,7 @@
 import { randomUUID } from "node:crypto";
 import { type LanguageModel, wrapLanguageModel } from "ai";
 import { prepareRetries, resolveLanguageModel } from "ai/internal";
+import { Turn } from "../conversation.js";
 import { currentTranscript, type Transcript, withHidden } from "../transcript.js";
 import { type Chunk, merged, type SavedChunk, separated } from "./chunks.js";
 import { Relay } from "./relay.js";
@@ -107,7 +108,10 @@ export function durableModel(
         return { content: relay.chunks, usage, id, response: merged(relay.chunks) };
       }).then(
         (saved) => relay.finish(separated(saved)),
-        (error: unknown) => (relay.isOpen ? relay.fail(error) : reject(error)),
+        (error: unknown) => {
+          if (run.task.conversation instanceof Turn) run.task.conversation.streamError = error;
+          return relay.isOpen ? relay.fail(error) : reject(error);
+        },
       );
     });
 
