@@ -33,7 +33,7 @@ function problemsOf(own: Own): string[] {
   const witness = standby.partner?.witness?.unreachable;
   return [
     ...activity.errors,
-    ...standby.shards.flatMap(({ shard, problem }) => (problem ? `shard ${shard}: ${problem}` : [])),
+    ...standby.shards.flatMap(({ problem }) => problem ?? []),
     answering < expected && `other clusters that answer: ${answering} of ${expected}`,
     witness && `the witness cannot be used: ${witness}`,
     activity.alone && 'this cluster goes on alone, so no standby takes over by itself',
@@ -51,14 +51,16 @@ function verdictOf(own: Own): Verdict {
 }
 
 function lossOf(own: Own): Verdict {
-  const { partner, role, degraded } = own.standby;
+  const { partner, degraded } = own.standby;
   if (!partner)
     return {
       tone: 'wait',
       text: 'Its sessions stop. If its disks are gone, only a backup has them: it has no standby.',
     };
-  if (role === 'standby') return { tone: 'wait', text: 'The owner loses this standby. A router shows what follows.' };
-  if (stateOfOwn(own) !== 'owner') return { tone: 'bad', text: 'Unknown, as it is not a working owner now.' };
+  if (stateOfOwn(own) === 'following')
+    return { tone: 'wait', text: 'The owner loses this standby. A router shows what follows.' };
+  if (stateOfOwn(own) !== 'owner')
+    return { tone: 'bad', text: 'Unknown: it neither owns nor follows now. A router shows who does.' };
   const { expected, answering } = othersOf(own);
   if (!partner.witness || own.activity.alone || answering < expected)
     return { tone: 'bad', text: `Its sessions may stop until you force a standby to take over. ${RISK_OF_FORCE}` };
@@ -90,6 +92,7 @@ function rowsOf(own: Own): Row[] {
   return [{ title: 'Sessions', boxes }, ...(witness ? [{ title: 'Witness', note, boxes: [] }] : [])];
 }
 
+// A shard with a problem does not know what its owner has by now.
 function Shards({ shards }: Api.Standby): JSX.Element {
   const isBehind = shards.some(({ owned }) => !owned);
   return (
@@ -102,8 +105,12 @@ function Shards({ shards }: Api.Standby): JSX.Element {
           ['Owned here', (of) => (of.owned ? 'yes' : 'no')],
           ['Epoch', (of) => of.epoch, 'number'],
           ['Position', (of) => count(of.position), 'number'],
-          isBehind && ['Entries behind', (of) => count(of.behind), 'number'],
-          isBehind && ['Data behind', (of) => (of.behind_bytes === null ? null : bytes(of.behind_bytes)), 'number'],
+          isBehind && ['Entries behind', (of) => (of.problem ? null : count(of.behind)), 'number'],
+          isBehind && [
+            'Data behind',
+            (of) => (of.problem || of.behind_bytes === null ? null : bytes(of.behind_bytes)),
+            'number',
+          ],
           isBehind && ['Time behind', (of) => ms(of.behind_ms), 'number'],
           shards.some(({ problem }) => problem) && ['Problem', (of) => of.problem && plain(of.problem), 'text'],
         ]}

@@ -10,7 +10,7 @@ const lag = (copy: Copy) => copy.behind_ms ?? Number.MAX_SAFE_INTEGER;
 function describe(region: Region, copy: Copy, isPossible: boolean): string {
   const state = [stateOf(copy.state).text, lagOf(copy)].filter(Boolean).join(copy.state === 'following' ? ', ' : ' ');
   const isHome = copy.location === region.name;
-  const now = `${isHome ? 'Their home' : 'Now'}: ${state}.`;
+  const now = `${isHome ? 'Their home. ' : ''}${state.replace(/^./, (first) => first.toUpperCase())}.`;
   if (!isPossible) return `${now} It cannot take them.`;
   if (isHome) return copy.drained ? `${now} It is drained, which this ends.` : now;
   return `${now} ${copy.drained ? 'It is drained. ' : ''}They stay there until you move them again.`;

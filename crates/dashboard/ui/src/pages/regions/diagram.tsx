@@ -24,7 +24,7 @@ function LaneHead({ lane: { name, state, note } }: { lane: Lane }): JSX.Element 
     <li aria-label={name}>
       <strong>{name}</strong>
       {state && (isStale ? <State name="unknown" /> : <State name={state.text} tone={state.tone} />)}
-      <small>{note}</small>
+      {!isStale && <small>{note}</small>}
     </li>
   );
 }
@@ -33,7 +33,7 @@ function LaneHead({ lane: { name, state, note } }: { lane: Lane }): JSX.Element 
 type BoxProps = { box: Box; place?: string; from?: number; track?: number; tracks: number };
 
 function CopyBox({ box: { lane, text, note, tone, isOwner }, place, from, track, tracks }: BoxProps): JSX.Element {
-  const shown = useTone(tone);
+  const [shown, isStale] = [useTone(tone), useIsStale()];
   const side = from === undefined || from === lane ? '' : from < lane ? 'right' : 'left';
   const span = Math.abs(lane - (from ?? lane)) + 1;
   const style = {
@@ -46,13 +46,14 @@ function CopyBox({ box: { lane, text, note, tone, isOwner }, place, from, track,
     <li class={`${shown} ${side} ${isOwner ? 'owner' : ''}`} style={style}>
       <span class="copy">
         <span class="place">{place}: </span>
-        <strong>{text}</strong> {note && <small>{note}</small>}
+        <strong>{text}</strong> <small>{isStale ? 'when last seen' : note}</small>
       </span>
     </li>
   );
 }
 
 function SessionsRow({ row: { title, note, action, boxes }, lanes }: { row: Row; lanes: Lane[] }): JSX.Element {
+  const isStale = useIsStale();
   const from = boxes.find((box) => box.isOwner)?.lane;
   const distance = (box: Box) => box.lane - (from ?? box.lane);
   const sameSide = (box: Box) => boxes.filter((other) => distance(other) * distance(box) > 0);
@@ -66,9 +67,9 @@ function SessionsRow({ row: { title, note, action, boxes }, lanes }: { row: Row;
       <div class="title">
         <div>
           <h3>{title}</h3>
-          <small>{note}</small>
+          {!isStale && <small>{note}</small>}
         </div>
-        {action}
+        {!isStale && action}
       </div>
       <ul class={from === undefined ? undefined : 'owned'} style={{ '--boxes': boxes.length }}>
         {boxes.map((box) => (

@@ -24,10 +24,9 @@ async function getActivity(signal: AbortSignal): Promise<Api.Activity> {
 }
 
 async function read(signal: AbortSignal): Promise<{ world: World } | { own: Own }> {
-  if (!(await isRouted())) {
-    const standby = await getLocal<Api.Standby>('/v1/standby', signal);
-    // That response may have been the first to show a router.
-    if (standby && !(await isRouted())) return { own: { standby, activity: await getActivity(signal) } };
+  if (!isRouted()) {
+    const [standby, activity] = await Promise.all([get<Api.Standby>('/v1/standby', signal), getActivity(signal)]);
+    return { own: { standby, activity } };
   }
   const world = await get<World>('/v1/regions', signal);
   const ask = async (region: Region) => ({

@@ -1,28 +1,40 @@
 // Whether the world would survive its next loss, and what that of each region would do.
 
-import type { JSX } from 'preact';
-import { Notice, Panel, type Tone, useTone } from '../../components/layout';
+import type { ComponentChildren, JSX } from 'preact';
+import { Notice, Panel, State, type Tone, useTone } from '../../components/layout';
 import { useIsStale } from '../../components/loaded';
 import { ms, plain } from '../../format';
 import { forecast, isWitnessUnplaced } from './loss';
-import { both, nameOf, placesOf, type Verdict, type World } from './world';
+import { answers, both, copiesIn, nameOf, placesOf, type Verdict, type World } from './world';
 
-type HealthProps = { verdict: Verdict; problems: string[]; aside?: string | null };
+// A longer list would push the map out of sight, which says the same more briefly.
+const PROBLEMS_SHOWN_MAX = 5;
+
+type HealthProps = { verdict: Verdict; problems: string[]; aside?: ComponentChildren };
 
 export function Health({ verdict: { text, tone }, problems, aside }: HealthProps): JSX.Element {
   const isStale = useIsStale();
+  const distinct = [...new Set(problems)];
+  const list = distinct.length > 0 && (
+    <ul>
+      {distinct.map((problem) => (
+        <li key={problem}>{plain(problem).replaceAll('`', '')}</li>
+      ))}
+    </ul>
+  );
   return (
     <section class={`panel health ${useTone(tone)}`} aria-label="Problems">
       <div class="line">
         <h2>{isStale ? 'The present state is unknown' : text}</h2>
         {aside && !isStale && <span class="figures">{aside}</span>}
       </div>
-      {problems.length > 0 && (
-        <ul>
-          {[...new Set(problems)].map((problem) => (
-            <li key={problem}>{plain(problem).replaceAll('`', '')}</li>
-          ))}
-        </ul>
+      {distinct.length > PROBLEMS_SHOWN_MAX ? (
+        <details class="fold">
+          <summary>{distinct.length} problems</summary>
+          {list}
+        </details>
+      ) : (
+        list
       )}
     </section>
   );
@@ -31,8 +43,10 @@ export function Health({ verdict: { text, tone }, problems, aside }: HealthProps
 // It is bad exactly when `orchestra regions status` fails.
 function verdictOf(world: World): Verdict {
   const stopped = world.regions.filter(({ acting }) => acting === 0).map(({ name }) => name);
-  if (stopped.length) return { tone: 'bad', text: `The sessions of ${both(stopped)} take no requests` };
-  if (world.problems.length) return { tone: 'bad', text: 'Not ready for a further loss' };
+  const silent = placesOf(world).filter((place) => !copiesIn(world, place).some(answers));
+  const cause = silent.length ? `No answer from ${both(silent)}. ` : '';
+  const trouble = stopped.length ? `The sessions of ${both(stopped)} take no requests` : 'Not ready for a further loss';
+  if (stopped.length || world.problems.length) return { tone: 'bad', text: cause + trouble };
   const tones = placesOf(world).flatMap((place) => forecast(world, place)?.map(({ tone }) => tone) ?? 'quiet');
   if (tones.includes('bad')) return { tone: 'wait', text: 'All standbys follow, but a loss would have a cost' };
   if (tones.includes('quiet')) return { tone: 'quiet', text: 'All standbys follow, but not all is known' };
@@ -47,8 +61,12 @@ export function WorldHealth({ world }: { world: World }): JSX.Element {
       .filter((copy) => copy.has_orphans)
       .map((copy) => `those of ${region.name} in ${nameOf(region, copy)}`),
   );
-  const aside =
-    latency?.p95 == null ? null : `Response time at this router: P95 ${ms(latency.p95)}, target ${ms(latency.target)}`;
+  const aside = latency?.p95 != null && (
+    <>
+      Response time at this router: P95 {ms(latency.p95)}, target {ms(latency.target)}
+      {latency.state === 'breached' && <State name="breached" />}
+    </>
+  );
   return (
     <>
       <Health verdict={verdictOf(world)} problems={problems} aside={aside} />
