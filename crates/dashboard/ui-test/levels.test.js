@@ -227,7 +227,7 @@ scenario('a router names its regions, and has no verdict without one', async (pl
   await local.getByText('in us').waitFor();
   await local.getByText('met', { exact: true }).waitFor();
   await row(page, 'Who is told', /^Webhook/)
-    .filter({ hasText: 'node-1' })
+    .filter({ hasText: 'eu, us' })
     .getByText('not set up')
     .waitFor();
   assert.doesNotMatch(await page.locator('main').textContent(), /region \d/);

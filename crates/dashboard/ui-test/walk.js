@@ -196,7 +196,7 @@ export async function operate(page, shop) {
   assert.equal(await page.locator('.untaken', { hasText: 'call_back' }).count(), 1);
 
   await navigate(page, 'Monthly report');
-  const [name, csv] = await download(page, button(page, 'Download as CSV'));
+  const [name, csv] = await download(page, button(page, 'Download the objectives as CSV'));
   assert.match(`${name} ${csv}`, /^service-levels-\d{4}-\d\d\.csv .*support answers/s);
 
   await navigate(page, 'Tenants');

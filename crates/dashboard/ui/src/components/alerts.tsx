@@ -40,6 +40,8 @@ export const alertValue = (alert: Api.Alert): string =>
 
 const rank = ({ state, severity }: Api.Alert) => 2 * STATES.indexOf(state) + Number(severity !== 'critical');
 
+const isSender = (delivery?: Api.AlertDelivery) => delivery !== undefined && delivery.state !== 'unconfigured';
+
 const causeOf = ({ status }: Api.AlertDelivery) => (status ? `refused with HTTP ${status}` : 'not delivered');
 
 // A sentence for each receiver that does not get what it is sent.
@@ -54,12 +56,18 @@ export function deliveryProblems({ deliveries = [] }: Api.AlertList): string[] {
 
 function receiversOf({ alerts, deliveries = [] }: Api.AlertList): Receiver[] {
   const regions = [...new Set([...alerts, ...deliveries].map(({ region }) => region))];
-  return regions.flatMap((region) =>
+  const all: Receiver[] = regions.flatMap((region) =>
     (['webhook', 'heartbeat'] as const).flatMap((name) => {
       const found = deliveries.filter((of) => of.receiver === name && of.region === region);
       return (found.length > 0 ? found : [undefined]).map((delivery) => ({ name, region, delivery }));
     }),
   );
+  // Where a receiver is not set up, every region and node would say the same.
+  const alike = Map.groupBy(all, (of) => (of.delivery?.state === 'unconfigured' ? of.name : of));
+  return [...alike.values()].flatMap((rows) => {
+    const region = [...new Set(rows.map((of) => of.region))].join(', ');
+    return rows.slice(0, 1).map((first) => ({ ...first, region }));
+  });
 }
 
 function detailsOf({ name, delivery }: Receiver): string {
@@ -74,7 +82,7 @@ function detailsOf({ name, delivery }: Receiver): string {
 
 function Receivers({ list }: { list: Api.AlertList }): JSX.Element {
   const rows = receiversOf(list);
-  const nodes = useNodeNames(rows.map(({ region }) => region));
+  const nodes = useNodeNames(list.deliveries?.filter(isSender).map(({ region }) => region));
   const state = ({ delivery }: Receiver) => {
     const name = delivery?.state.replace('unconfigured', 'not set up') ?? 'not known';
     return <State name={name} tone={DELIVERY_TONES[name] ?? 'quiet'} />;
@@ -99,7 +107,10 @@ function Receivers({ list }: { list: Api.AlertList }): JSX.Element {
           regionColumn(rows),
           ['State', state],
           ['Last attempt', ({ delivery }) => delivery?.attempted_at && <Time at={delivery.attempted_at} />],
-          may('cluster.read') && ['Node', ({ delivery, region }) => nodes.name(delivery?.node, region)],
+          may('cluster.read') && [
+            'Sent by',
+            ({ delivery, region }) => (isSender(delivery) ? nodes.name(delivery?.node, region) : null),
+          ],
         ]}
       />
     </Panel>
@@ -199,7 +210,7 @@ function Alerts({ list }: { list: Api.AlertList }): JSX.Element {
       <SeriesGaps series={list} what="alerts" />
       <AlertTable alerts={active} empty={none} told />
       <details class="fold">
-        <summary>Inactive rules ({inactive.length})</summary>
+        <summary>Inactive rules ({new Set(inactive.map(({ alert }) => alert)).size})</summary>
         <AlertTable alerts={inactive} empty="No rule is inactive." />
       </details>
     </Panel>

@@ -3,13 +3,12 @@
 import type { JSX } from 'preact';
 import { get, withQuery } from '../api';
 import type * as Api from '../api.generated';
-import { count } from '../format';
 import { useLoad } from '../load';
 import { changed } from '../location';
 import { Download } from './download';
 import { Empty, Missing, Panel, State } from './layout';
 import { Await } from './loaded';
-import { costOf, isPartial } from './series';
+import { atLeast, costOf, isPartial } from './series';
 import { Table } from './table';
 
 // Past months do not change, and this one need not be followed by the second.
@@ -25,6 +24,7 @@ function Groups({ groups, title, isShort }: GroupsProps): JSX.Element {
   };
   if (groups.length === 0)
     return <Empty>No session ran and no model was called{isShort && ' in the regions that have answered'}.</Empty>;
+  const show = (n?: number) => (n === undefined ? null : atLeast(n, isShort === true));
   const hasSessions = groups.some(({ sessions }) => sessions);
   return (
     <>
@@ -34,13 +34,13 @@ function Groups({ groups, title, isShort }: GroupsProps): JSX.Element {
         keyOf={({ key }) => JSON.stringify(key)}
         columns={[
           ['Name', name, 'text'],
-          hasSessions && ['Started', ({ sessions }) => count(sessions?.started), 'number'],
-          hasSessions && ['Completed', ({ sessions }) => count(sessions?.completed), 'number'],
-          hasSessions && ['Failed', ({ sessions }) => count(sessions?.failed), 'number'],
-          hasSessions && ['Canceled', ({ sessions }) => count(sessions?.canceled), 'number'],
-          ['Calls', (group) => count(group.calls), 'number'],
-          ['Tokens in', (group) => count(group.tokens_in), 'number'],
-          ['Tokens out', (group) => count(group.tokens_out), 'number'],
+          hasSessions && ['Started', ({ sessions }) => show(sessions?.started), 'number'],
+          hasSessions && ['Completed', ({ sessions }) => show(sessions?.completed), 'number'],
+          hasSessions && ['Failed', ({ sessions }) => show(sessions?.failed), 'number'],
+          hasSessions && ['Canceled', ({ sessions }) => show(sessions?.canceled), 'number'],
+          ['Calls', (group) => show(group.calls), 'number'],
+          ['Tokens in', (group) => show(group.tokens_in), 'number'],
+          ['Tokens out', (group) => show(group.tokens_out), 'number'],
           ['Cost', (group) => <strong>{costOf(group, isShort)}</strong>, 'number'],
         ]}
       />

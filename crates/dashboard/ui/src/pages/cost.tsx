@@ -31,7 +31,7 @@ import {
   windowName,
 } from '../components/series';
 import { Table } from '../components/table';
-import { count, percent, sum, usd } from '../format';
+import { percent, sum, usd } from '../format';
 import { useLoad } from '../load';
 import type { PageProps } from '../location';
 
@@ -72,11 +72,11 @@ function Groups({ series, by }: { series: Series; by: string }): JSX.Element {
       empty="This page has no more groups."
       columns={[
         ['Name', ({ name }) => <GroupName by={by} name={name} />, 'text'],
-        ['Calls', (group) => count(group.calls), 'number'],
-        total.unpriced_calls > 0 && ['Without a price', (group) => count(group.unpriced_calls), 'number'],
-        ['Tokens in', (group) => count(group.tokens_in), 'number'],
-        total.tokens_cached > 0 && ['Of these cached', (group) => count(group.tokens_cached), 'number'],
-        ['Tokens out', (group) => count(group.tokens_out), 'number'],
+        ['Calls', (group) => atLeast(group.calls, isShort), 'number'],
+        total.unpriced_calls > 0 && ['Without a price', (group) => atLeast(group.unpriced_calls, isShort), 'number'],
+        ['Tokens in', (group) => atLeast(group.tokens_in, isShort), 'number'],
+        total.tokens_cached > 0 && ['Of these cached', (group) => atLeast(group.tokens_cached, isShort), 'number'],
+        ['Tokens out', (group) => atLeast(group.tokens_out, isShort), 'number'],
         ['Cost', (group) => <strong>{costOf(group, isShort)}</strong>, 'number'],
         hasChildren && [
           'With children',
