@@ -202,11 +202,16 @@ export async function statusOf(candidate: string): Promise<CallerStatus> {
   try {
     return await ask('/v1/status', STATUS_TIMEOUT_MS);
   } catch (error) {
-    if (error instanceof ApiError) throw error;
+    if (error instanceof ApiError && !hasNoRegion(error)) throw error;
     // A router waits for a takeover, and meanwhile answers this by itself.
-    const isAlive = await ask('/health/live', HEDGE_MS * 2).then(Boolean, () => false);
-    if (isAlive && throughRouter) throw new ApiError('no region takes requests', 503, 'region_unavailable');
-    throw new Unreachable(`the ${throughRouter ? 'router' : 'node'} does not answer`);
+    const isAlive = hasNoRegion(error) || (await ask('/health/live', HEDGE_MS * 2).then(Boolean, () => false));
+    if (!isAlive || !throughRouter) throw new Unreachable(`the ${throughRouter ? 'router' : 'node'} does not answer`);
+    const outage = new ApiError('no region takes requests', 503, 'region_unavailable');
+    if (caller && candidate === token) throw outage;
+    // Any node that is left can check a token, so that somebody can sign in and force a takeover.
+    return ask<CallerStatus>('/v1/status?consistency=stale', STATUS_TIMEOUT_MS).catch((other) => {
+      throw isDenial(other) ? other : outage;
+    });
   }
 }
 
@@ -229,7 +234,7 @@ export async function identify(): Promise<CallerStatus> {
 
 export const whoAmI = (): CallerStatus | null => caller;
 
-// Whether the caller is known to have a right, and can use it. A page asks for nothing that would be refused and audited.
+// Whether the caller is known to have a right, and can use it, so that a page asks for nothing that is refused.
 export const may = (right: string): boolean =>
   caller?.rights.includes(right) === true && !(caller.suspended_at && SUSPENDED_RIGHTS.includes(right));
 

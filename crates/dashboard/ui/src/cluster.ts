@@ -1,10 +1,11 @@
 // What the reports of a cluster mean: which nodes are up, where shards are led, and what a further loss would do.
 
-import { getLocal } from './api';
+import { get, getLocal, isRouted, may } from './api';
 import type * as Api from './api.generated';
-import { plain, plural } from './format';
+import { plain } from './format';
 import { type Loaded, useLoad } from './load';
 import { byName, namesOf } from './nodes';
+import type { World } from './pages/regions/world';
 
 // A replica that is no more entries behind is merely busy.
 const BEHIND_MAX = 1000;
@@ -30,6 +31,12 @@ export const useCluster = (region = '', isAllowed = true): Loaded<Api.Cluster | 
   useLoad(['cluster', region, isAllowed], async (signal) =>
     isAllowed ? getLocal('/v1/cluster', signal, region) : null,
   );
+
+// Null at a node, and for a token that may not read it.
+export function useRegions(): Loaded<World | null> {
+  const isAsked = isRouted() && may('cluster.read');
+  return useLoad(['regions of the router', isAsked], async (signal) => (isAsked ? get('/v1/regions', signal) : null));
+}
 
 const votersUp = (replicas: Replica[]) =>
   replicas.filter(({ node, role }) => role !== 'learner' && node.state !== 'down');
@@ -114,7 +121,7 @@ export function findingsOf({ cluster, nodes, shards }: Survey): Finding[] {
   const unled = those((shard) => shard.state === 'no quorum' && isInUse(shard));
   const down = names.list(nodes.filter(({ state }) => state === 'down').map(({ id }) => id));
   const severe = [
-    about(unled, `No quorum in ${unled.length} of ${plural(shards.length, 'shard')}`),
+    unled.length === shards.length ? 'No shard has a quorum' : about(unled, 'No quorum'),
     cluster.writes_stopped && `${own} has stopped writing: ${plain(cluster.writes_stopped)}`,
     cluster.refused && `The other nodes refuse ${own}: ${plain(cluster.refused)}`,
     ...Object.entries(cluster.broken).map(([shard, why]) => `Shard ${shard} has stopped on ${own}: ${plain(why)}`),

@@ -33,12 +33,12 @@ export function Banners({ connection: { caller, outage, hasLostQuorum } }: { con
       {outage && <Outage {...outage} />}
       {hasLostQuorum && !outage && (
         <Banner tone="bad" title="No quorum">
-          Too few nodes reach each other. Sessions stand still and requests fail until they are back.{' '}
+          Too few nodes reach each other. Some or all sessions stand still, and requests fail, until they are back.{' '}
           {may('cluster.read') && <a href={link('/cluster')}>See the nodes.</a>}
         </Banner>
       )}
       {caller?.suspended_at && (
-        <Banner tone="wait" title={`The tenant ${caller.tenant} is suspended since ${time(caller.suspended_at)}`}>
+        <Banner tone="wait" title={`The tenant ${caller.tenant} has been suspended since ${time(caller.suspended_at)}`}>
           Sessions under way go on. It can only read, cancel or delete sessions, and revoke tokens, until an
           administrator resumes it.
         </Banner>

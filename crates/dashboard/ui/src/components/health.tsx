@@ -4,7 +4,7 @@
 import type { JSX } from 'preact';
 import { get, getAll, isRouted, may } from '../api';
 import type * as Api from '../api.generated';
-import { findingsOf, survey, useCluster } from '../cluster';
+import { findingsOf, survey, useCluster, useRegions } from '../cluster';
 import { type Connection, useConnection } from '../connection';
 import { plain, plural, time } from '../format';
 import { alertLink, objectiveLink, reasonLink } from '../links';
@@ -108,7 +108,8 @@ export function Health(): JSX.Element {
   const queues = useSource('queues', 'queues.read', (signal) =>
     getAll('/v1/queues', (page: Api.QueueList) => [page], signal),
   );
-  const sources: Source[] = [cluster, levels, alerts, queues];
+  const world = { what: 'regions', right: 'cluster.read', loaded: useRegions() };
+  const sources: Source[] = [cluster, levels, alerts, queues, ...(isRouted() ? [world] : [])];
   const [report, rules, pages] = [levels.loaded.data, alerts.loaded.data, queues.loaded.data ?? []];
   const names = useNodeNames(report?.regions?.flatMap((of) => (of.nodes_missing.length > 0 ? of.region : [])));
   const missing = missingRegions([report ?? {}, rules ?? {}, ...pages]).join(', ');
@@ -116,6 +117,7 @@ export function Health(): JSX.Element {
   const found: Problem[] = [
     ...clusterProblems(cluster.loaded),
     ...(missing ? [{ ...regions, text: `Regions not responding, and left out of this page: ${missing}` }] : []),
+    ...(world.loaded.data?.problems ?? []).map((text) => ({ ...regions, text: plain(text), isSevere: false })),
     ...(report ? levelProblems(report, names) : []),
     ...pages.flatMap(queueProblems),
     ...(rules ? alertProblems(rules) : []),
@@ -138,7 +140,8 @@ export function Health(): JSX.Element {
   const own = cluster.loaded.data;
   const facts = [
     report && `${plural(report.objectives.filter(({ state }) => state === 'met').length, 'objective')} met`,
-    report?.regions && plural(report.regions.length + (report.missing_regions?.length ?? 0), 'region'),
+    report?.regions &&
+      `${report.regions.length} of ${plural(report.regions.length + (report.missing_regions?.length ?? 0), 'region')}`,
     own && !isRouted() && `${plural(own.nodes.length, 'node')}, ${plural(Object.keys(own.shards).length, 'shard')}`,
   ];
   const isLoading = allowed.some(({ loaded }) => loaded.data === undefined && !loaded.error) && !connection.isInDoubt;

@@ -1,16 +1,16 @@
 // The nodes, shards, replicas and providers of one cluster.
 
 import type { JSX } from 'preact';
-import { get, getLocal, isRouted } from '../api';
+import { get, isRouted } from '../api';
 import type * as Api from '../api.generated';
-import { findingsOf, type Node, type Survey, survey, useCluster } from '../cluster';
+import { findingsOf, type Node, type Survey, survey, useCluster, useRegions } from '../cluster';
 import { Head, Notice, Panel, Stat, State, Tabs } from '../components/layout';
 import { Await } from '../components/loaded';
 import { Moves, NextLoss, ShardMap, Shards } from '../components/placement';
 import { Table } from '../components/table';
 import { useConnection } from '../connection';
 import { bytes, count, ms, NONE, percent, plural } from '../format';
-import { useLoad } from '../load';
+import { type Loaded, useLoad } from '../load';
 import { changed, link, type PageProps } from '../location';
 import { namesOf } from '../nodes';
 import type { World } from './regions/world';
@@ -20,7 +20,7 @@ const VIEWS: [string, string][] = [
   ['replicas', 'Replicas and moves'],
 ];
 const CIRCUITS: Record<string, JSX.Element> = {
-  closed: <State name="pass" tone="good" />,
+  closed: <State name="let through" tone="good" />,
   half_open: <State name="on trial" tone="wait" />,
   open: <State name="held back" tone="bad" />,
 };
@@ -117,7 +117,8 @@ function Nodes({ survey: { cluster, nodes, shards } }: { survey: Survey }): JSX.
               'Provider',
               (of) => (
                 <>
-                  <strong>{of.name}</strong> {of.simulated && <span class="kind">simulated</span>}
+                  <strong>{of.name}</strong>{' '}
+                  {of.simulated && of.name !== 'simulated' && <span class="kind">simulated</span>}
                 </>
               ),
               'text',
@@ -165,20 +166,12 @@ function Views({ cluster, isStale, region, query }: ViewProps): JSX.Element {
 }
 
 // A router shows the cluster that now has the sessions of one region.
-function RegionTabs({ current }: { current: string }): JSX.Element {
-  const loaded = useLoad(['cluster regions'], (signal) => getLocal<World>('/v1/regions', signal));
+function RegionTabs({ loaded, current }: { loaded: Loaded<World | null>; current: string }): JSX.Element {
+  const options = (world: World) => world.regions.map(({ name }): [string, string] => [name, name]);
   return (
     <Await loaded={loaded}>
-      {(list) =>
-        list && (
-          <Tabs
-            compact
-            label="Region"
-            parameter="region"
-            current={current || list.here}
-            options={list.regions.map(({ name }) => [name, name])}
-          />
-        )
+      {(world) =>
+        world && <Tabs compact label="Region" parameter="region" current={current} options={options(world)} />
       }
     </Await>
   );
@@ -187,6 +180,8 @@ function RegionTabs({ current }: { current: string }): JSX.Element {
 export function Cluster({ query }: PageProps): JSX.Element {
   const region = (isRouted() && query.get('region')) || '';
   const loaded = useCluster(region);
+  const regions = useRegions();
+  const name = region || (regions.data?.here ?? '');
   const { data } = loaded;
   const node = namesOf(data).name(data?.node);
   const about =
@@ -194,7 +189,7 @@ export function Cluster({ query }: PageProps): JSX.Element {
   return (
     <>
       <Head title="Cluster" about={about}>
-        {isRouted() && <RegionTabs current={region} />}
+        {isRouted() && <RegionTabs loaded={regions} current={name} />}
       </Head>
       <Await loaded={loaded}>
         {(cluster) =>
@@ -202,7 +197,7 @@ export function Cluster({ query }: PageProps): JSX.Element {
             <Views cluster={cluster} isStale={loaded.isStale === true} region={region} query={query} />
           ) : (
             <Notice>
-              {region ? `The region ${region}` : "The router's own region"} is not responding.{' '}
+              {name ? `The region ${name}` : "The router's own region"} is not responding.{' '}
               <a href={link('/regions')}>See all regions.</a>
             </Notice>
           )

@@ -8,10 +8,19 @@ import { toolOf } from '../components/decisions';
 import { Health } from '../components/health';
 import { Head, Missing, Panel, Stat, Time } from '../components/layout';
 import { Await } from '../components/loaded';
-import { costOf, getSeries, isPartial, Outcomes, Percentiles, SeriesGaps, Windows } from '../components/series';
+import {
+  atLeast,
+  costOf,
+  getSeries,
+  isPartial,
+  Outcomes,
+  Percentiles,
+  SeriesGaps,
+  Windows,
+} from '../components/series';
 import { findSessions, SessionTable } from '../components/sessions';
 import { Table } from '../components/table';
-import { count, ms, percent, plural } from '../format';
+import { ms, percent, plural } from '../format';
 import { indicatorLink } from '../links';
 import { useLoad } from '../load';
 import { link, type PageProps, sessionLink } from '../location';
@@ -33,12 +42,16 @@ function Traffic({ window }: { window: string }): JSX.Element {
           <>
             <SeriesGaps series={sessions} what="figures" />
             <div class="stats">
-              <Stat label="Sessions ended" value={count(n + failed)} href={sessionsIn(sessions)?.href}>
+              <Stat
+                label="Sessions ended"
+                value={atLeast(n + failed, isPartial(sessions))}
+                href={sessionsIn(sessions)?.href}
+              >
                 {p95 !== null && `P95 ${ms(p95)}`}
               </Stat>
               <Stat
                 label="Failed"
-                value={count(failed)}
+                value={atLeast(failed, isPartial(sessions))}
                 tone={failed > 0 && 'bad'}
                 href={sessionsIn(sessions, { failed: true })?.href}
               >
@@ -80,7 +93,9 @@ function WaitingList({ page }: { page: Api.InboxPage }): JSX.Element | null {
   const all = [...approvals, ...paused].sort((one, other) => Date.parse(one.since) - Date.parse(other.since));
   const isComplete = !page.next_cursor && !page.missing_regions?.length && !page.geo_pending?.length;
   if (all.length === 0 && isComplete) return null;
-  const inbox = <a href={link('/inbox')}>Open the inbox ({`${all.length}${isComplete ? '' : '+'}`})</a>;
+  const inbox = (
+    <a href={link('/inbox')}>Open the inbox{all.length > 0 && ` (${all.length}${isComplete ? '' : '+'})`}</a>
+  );
   return (
     <Panel title="Waiting for a person" aside={inbox}>
       <Missing what="approvals" from={[page]} />
@@ -123,7 +138,7 @@ function Newest(): JSX.Element {
             <Missing what="sessions" from={[page]} />
             <SessionTable
               sessions={page.sessions}
-              empty={page.missing_regions?.length ? 'None in the others.' : none}
+              empty={page.missing_regions?.length ? 'None in the other regions.' : none}
             />
           </>
         )}
