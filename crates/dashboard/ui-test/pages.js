@@ -27,6 +27,7 @@ export const pagesOf = (ids) => ({
   'cost-by-model': '/cost?window=3d&by=model',
   report: '/report',
   cluster: '/cluster',
+  replicas: '/cluster?view=replicas',
   regions: '/regions',
   tenants: '/tenants',
   tokens: '/tokens',

@@ -8,11 +8,11 @@ import { createServer } from 'node:http';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import Provider from 'oidc-provider';
-import { caller, chrome, flaws, freePort, startNode, startRouter } from './tools.js';
+import { button, caller, chrome, flaws, freePort, link, serveBundle, startNode, startRouter } from './tools.js';
 
 const TOKEN = 'token-of-the-sign-in-test';
 const RESOURCE = 'urn:orchestra';
-const START = { workflow: { name: 'order', steps: [{ id: 'a', value: '1' }] } };
+const WORKFLOW = "name: order\nsteps: [{id: a, value: '1'}]";
 
 process.env.SIGN_IN_TEST_TOKEN = TOKEN;
 const directory = await mkdtemp(join(tmpdir(), 'orchestra-sign-in-'));
@@ -26,13 +26,14 @@ token_env = "SIGN_IN_TEST_TOKEN"
 [auth.jwt.corp]
 issuer = "${issuer}"
 audience = "orchestra"
+leeway_seconds = 0
 [dashboard]
 client_id = "dashboard"
 scope = "openid api"
 parameters = {resource = "${RESOURCE}"}
 `;
 // How the user behaves at the issuer, and what the issuer grants.
-const next = { declines: false, audience: 'orchestra', seconds: 600 };
+const next = { declines: false, audience: 'orchestra', seconds: 600, role: 'developer' };
 const running = [];
 const server = createServer().listen(port, '127.0.0.1');
 const browser = await chrome();
@@ -53,7 +54,7 @@ function serveIssuer(dashboards) {
     clientBasedCORS: (_, origin) => dashboards.includes(origin),
     issueRefreshToken: () => true,
     findAccount: (_, accountId) => ({ accountId, claims: () => ({ sub: accountId }) }),
-    extraTokenClaims: () => ({ tenant: 'shop', roles: ['developer'] }),
+    extraTokenClaims: () => ({ tenant: 'shop', roles: [next.role] }),
     ttl: {
       AccessToken: () => next.seconds,
       Grant: 600,
@@ -85,6 +86,12 @@ function serveIssuer(dashboards) {
 const signIn = (page) => page.getByRole('button', { name: `Sign in with localhost:${port}` }).click();
 const alerted = (page, text) => page.getByRole('alert').getByText(text).waitFor();
 
+async function newPage() {
+  const context = await browser.newContext();
+  await serveBundle(context);
+  return context.newPage();
+}
+
 async function checkFailures(page, base) {
   await page.goto(`${base}/?code=made-up&state=made-up`);
   await alerted(page, 'this sign-in was not begun here');
@@ -106,7 +113,7 @@ async function checkFailures(page, base) {
 async function checkSignIn(page, base, session) {
   const wanted = `${base}/#/sessions`;
   await page.goto(wanted);
-  next.seconds = 2;
+  next.seconds = 4;
   const renewed = page.waitForResponse(
     (response) => response.request().postData()?.includes('grant_type=refresh_token') ?? false,
   );
@@ -120,17 +127,49 @@ async function checkSignIn(page, base, session) {
   await page.getByLabel('Token').waitFor();
 }
 
+// The issuer is away until the token has expired, and later narrows the role.
+async function checkExpiry(page, base) {
+  const [again, labels] = [page.getByRole('dialog', { name: 'Sign in again' }), page.getByLabel('Labels')];
+  const isRenewal = (route) => route.request().postData()?.includes('grant_type=refresh_token');
+  const loseRenewals = () =>
+    page.route(`${issuer}/token`, (route) => (isRenewal(route) ? route.abort() : route.fallback()));
+  await page.goto(`${base}/#/workflows/order`);
+  await signIn(page);
+  await labels.fill('typed=before');
+  await loseRenewals();
+  await again.waitFor();
+  await page.unroute(`${issuer}/token`);
+  await again.waitFor({ state: 'detached' });
+
+  await loseRenewals();
+  await again.waitFor();
+  const [popup] = await Promise.all([page.waitForEvent('popup'), signIn(page)]);
+  await again.waitFor({ state: 'detached' });
+  await page.unroute(`${issuer}/token`);
+  if (!popup.isClosed()) await popup.waitForEvent('close');
+  assert.equal(await labels.inputValue(), 'typed=before');
+
+  next.role = 'viewer';
+  await button(page, 'Start').waitFor({ state: 'detached' });
+  await link(page, 'Overview').click();
+  await page.getByText('this token may not read them: nodes and alerts').waitFor();
+  assert.deepEqual([await link(page, 'Sessions').count(), await link(page, 'Cluster').count()], [1, 0]);
+}
+
 try {
   // The issuer has to know the dashboards, and the node asks it for its keys when it starts.
   const ports = [await freePort(), await freePort()];
   serveIssuer(ports.map((number) => `http://127.0.0.1:${number}`));
   const node = await startNode(directory, CONFIG, running, ports[0]);
   const router = await startRouter(directory, node, '', running, ports[1]);
-  const { id } = await caller(node)('POST', '/v1/sessions', START, { authorization: `Bearer ${TOKEN}` });
+  const call = caller(node, { authorization: `Bearer ${TOKEN}` });
+  await call('POST', '/v1/workflows', WORKFLOW);
+  const { id } = await call('POST', '/v1/sessions', { workflow: 'order' });
   const policy = (await fetch(node)).headers.get('content-security-policy');
   assert.ok(policy.endsWith(`; connect-src 'self' ${issuer}`), policy);
-  await checkFailures(await browser.newPage(), node);
-  for (const base of [node, router]) await checkSignIn(await browser.newPage(), base, id);
+  await checkFailures(await newPage(), node);
+  for (const base of [node, router]) await checkSignIn(await newPage(), base, id);
+  await checkExpiry(await newPage(), node);
   console.log('sign-in: passed');
 } catch (error) {
   for (const started of running) console.error(started.lastLines());
