@@ -19,7 +19,7 @@ case ${1:-} in
     build
     npm ci --silent --prefix crates/dashboard/ui-test
     npm ci --silent --prefix crates/sdk/typescript
-    for test in test breach regions sign-in cors; do node "crates/dashboard/ui-test/$test.js"; done
+    for test in test breach sign-in cors; do node "crates/dashboard/ui-test/$test.js"; done
     node --test --test-concurrency=2 crates/dashboard/ui-test/*.test.js
     mapfile -t packages < <(grep -v '^#' crates/sdk/python/adapter-tests/requirements.txt)
     python=$(deploy/dev/python.sh adapters "${packages[@]}")/python

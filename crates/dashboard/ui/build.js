@@ -16,7 +16,7 @@ const LIBRARIES = {
   },
   'uplot.js': { packages: ['uplot'], contents: `export { default } from 'uplot';` },
   'dagre.js': { packages: ['@dagrejs/dagre'], contents: `export { Graph, layout } from '@dagrejs/dagre';` },
-  'diff.js': { packages: ['diff'], contents: `export { diffLines } from 'diff';` },
+  'diff.js': { packages: ['diff'], contents: `export { diffLines, diffWordsWithSpace } from 'diff';` },
 };
 // Small libraries that every page needs are part of app.js, which saves a request.
 const INLINED = ['eventsource-parser/stream', '@tanstack/preact-query', '@tanstack/query-core'];

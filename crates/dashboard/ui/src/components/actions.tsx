@@ -57,7 +57,7 @@ export function Form(props: FormProps & { onClose?: () => void }): JSX.Element {
       {children}
       <Refusal text={error && withLabel(error, form.current)} />
       <div class="row">
-        <button type="submit" class={danger ? 'danger' : 'primary'} aria-disabled={isBusy}>
+        <button type="submit" class={danger ? 'danger' : 'primary'} aria-disabled={isBusy || undefined}>
           {submit}
         </button>
         {onCancel && (
@@ -84,7 +84,7 @@ export function Act({ action, subject, primary, disabled, children }: ActProps):
         type="button"
         class={primary ? 'primary' : undefined}
         disabled={disabled}
-        aria-disabled={isBusy}
+        aria-disabled={isBusy || undefined}
         onClick={clicked}
       >
         {children}

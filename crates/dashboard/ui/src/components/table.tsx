@@ -49,7 +49,7 @@ export function Table<T>({ columns, rows, keyOf, empty = 'None.' }: Props<T>): J
         </thead>
         <tbody>
           {rows.map((row) => (
-            <tr key={keyOf?.(row)}>
+            <tr key={keyOf(row)}>
               {shown.map((column) => (
                 <GuardedCell key={column[0]} column={column} row={row} />
               ))}
