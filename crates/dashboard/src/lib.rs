@@ -4,11 +4,14 @@
 //! `ui/dist` is the committed bundle of `ui/src`, which is TypeScript and Preact with types that are generated from
 //! `openapi.json`. `ui-test` drives it in a browser.
 
+use std::{io::Read as _, sync::LazyLock};
+
 use api::ApiError;
 use axum::{
-    http::{HeaderName, header},
+    http::{HeaderMap, HeaderName, header},
     response::{IntoResponse as _, Response},
 };
+use flate2::{Compression, read::GzEncoder};
 
 /// Only what this node serves may be loaded, run or called, and no other page may embed the dashboard.
 const POLICY: &str = "default-src 'self'; img-src 'self' data:; \
@@ -28,6 +31,16 @@ const FILES: [(&str, &str, &str); 8] = [
     ("uplot.js", SCRIPT, include_str!("../ui/dist/uplot.js")),
     (SETTINGS, SCRIPT, include_str!("../ui/settings.js")),
 ];
+
+/// The content of [`FILES`] in gzip, which is a third of their size.
+static COMPRESSED: LazyLock<[Vec<u8>; FILES.len()]> = LazyLock::new(|| {
+    FILES.map(|(_, _, content)| {
+        let mut compressed = Vec::new();
+        let read = GzEncoder::new(content.as_bytes(), Compression::default()).read_to_end(&mut compressed);
+        read.expect("reading from memory cannot fail");
+        compressed
+    })
+});
 
 /// The files of the dashboard, as a node serves them.
 #[derive(Debug, Clone)]
@@ -59,18 +72,25 @@ impl Dashboard {
         (self.headers("text/html; charset=utf-8"), include_str!("../ui/index.html")).into_response()
     }
 
-    /// Serves a script or the style sheet.
+    /// Serves a script or the style sheet, compressed if the request allows it.
     ///
     /// # Errors
     ///
     /// There is no such file.
-    pub fn file(&self, name: &str) -> Result<Response, ApiError> {
-        let Some(&(_, kind, content)) = FILES.iter().find(|(known, _, _)| *known == name) else {
+    pub fn file(&self, name: &str, request: &HeaderMap) -> Result<Response, ApiError> {
+        let Some(index) = FILES.iter().position(|(known, _, _)| *known == name) else {
             return Err(ApiError::not_found(format!("file {name:?} of the dashboard")));
         };
+        let (_, kind, content) = FILES[index];
+        let headers = self.headers(kind);
+        let vary = [(header::VARY, "accept-encoding")];
         Ok(match &self.settings {
-            Some(settings) if name == SETTINGS => (self.headers(kind), settings.clone()).into_response(),
-            _ => (self.headers(kind), content).into_response(),
+            Some(settings) if name == SETTINGS => (headers, settings.clone()).into_response(),
+            _ if takes_gzip(request) => {
+                let coding = [(header::CONTENT_ENCODING, "gzip")];
+                (headers, vary, coding, COMPRESSED[index].as_slice()).into_response()
+            }
+            _ => (headers, vary, content).into_response(),
         })
     }
 
@@ -81,4 +101,10 @@ impl Dashboard {
             (POLICY_HEADER, self.policy.as_str()),
         ]
     }
+}
+
+/// Browsers give it no weight. A client that does may mean to refuse it, and can read the plain text in any case.
+fn takes_gzip(request: &HeaderMap) -> bool {
+    let codings = request.get(header::ACCEPT_ENCODING).and_then(|codings| codings.to_str().ok());
+    codings.is_some_and(|codings| codings.split(',').any(|coding| coding.trim() == "gzip"))
 }

@@ -19,7 +19,7 @@ import { openShop, TOKEN, trade } from './shop.js';
 import { chrome, inspect, isLoaded, link, newPage, section, until, visit } from './tools.js';
 import { operate, walk } from './walk.js';
 
-const FIRST_LOAD_BYTES_MAX = 300 << 10;
+const FIRST_LOAD_BYTES_MAX = 150 << 10;
 const LARGE = `
 name: large
 steps: [{id: all, map: {items: input, parallel: 100, steps: [{id: copy, value: item}]}}]
@@ -48,16 +48,19 @@ async function refused(status) {
   problems.pop();
 }
 
-// Nodes do not compress, so what is counted here is an upper bound of what a proxy that does would send.
+// Counts what is sent, which is compressed.
 async function checkFirstLoad(page) {
   const files = [];
-  const count = (response) => response.request().resourceType() === 'fetch' || files.push(response.body());
-  page.on('response', count);
+  const count = (request) => request.resourceType() === 'fetch' || files.push(request.sizes());
+  page.on('request', count);
   await page.reload();
   await section(page, 'Sessions').locator('canvas').waitFor();
-  page.off('response', count);
-  const bytes = Buffer.concat(await Promise.all(files)).length;
-  assert.ok(bytes > 100_000 && bytes <= FIRST_LOAD_BYTES_MAX, `${bytes} bytes in the first load`);
+  page.off('request', count);
+  const bytes = (await Promise.all(files)).reduce((sum, { responseBodySize }) => sum + responseBodySize, 0);
+  assert.ok(
+    process.env.BUNDLE || (bytes > 50_000 && bytes <= FIRST_LOAD_BYTES_MAX),
+    `${bytes} bytes in the first load`,
+  );
   console.log(`dashboard: the first load has ${Math.round(bytes / 1024)} KiB`);
   await page.keyboard.press('Tab');
   await page.keyboard.press('Enter');

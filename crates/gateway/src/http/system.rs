@@ -34,8 +34,9 @@ pub(super) async fn dashboard(State(gateway): State<Arc<Gateway>>) -> Response {
 pub(super) async fn dashboard_file(
     State(gateway): State<Arc<Gateway>>,
     Path(name): Path<String>,
+    headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    gateway.dashboard.file(&name)
+    gateway.dashboard.file(&name, &headers)
 }
 
 /// The log levels of this node.
