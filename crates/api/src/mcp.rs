@@ -10,7 +10,7 @@ use crate::{
     operations::Operation,
 };
 
-pub(crate) const ENDPOINTS: &[&dyn Describe] = &[&SERVE];
+pub(crate) const ENDPOINTS: &[&dyn Describe] = &[&SERVE, &METADATA];
 
 /// Takes one message of JSON-RPC.
 pub const SERVE: Endpoint<(), Map<String, Value>, ()> = Endpoint::new(Operation::ServeMcp, |doc| {
@@ -22,6 +22,18 @@ pub const SERVE: Endpoint<(), Map<String, Value>, ()> = Endpoint::new(Operation:
         .empty(202, "The notification or the response has been accepted")
         .errors::<Map<String, Value>>();
 });
+
+/// Tells a client where to sign in.
+pub const METADATA: Endpoint<(), (), Map<String, Value>> = Endpoint::new(Operation::GetMcpMetadata, |doc| {
+    doc.summary("Get the OAuth metadata of the MCP server (RFC 9728)")
+        .description("It exists only if an issuer in `[auth.jwt]` is an https URL, or on loopback.");
+});
+
+/// The `resource` in the metadata of a server that is reached at `origin`.
+#[must_use]
+pub fn resource(origin: &str) -> String {
+    format!("{origin}{}", SERVE.route().path)
+}
 
 /// How the names of the server's own tools begin.
 pub const OWN_TOOLS: &str = "orchestra_";

@@ -150,6 +150,12 @@ impl Tokens {
             || tokens.read().values().any(|credential| credential.principal.tenant == tenant)
     }
 
+    /// The issuers at which a client can sign in, exactly as they are configured.
+    #[must_use]
+    pub fn authorization_servers(&self) -> Vec<&str> {
+        self.0.issuers.urls()
+    }
+
     /// The principal with an identity: with the rights of its roles, and the regions of its tenant.
     #[must_use]
     pub fn principal(&self, identity: Identity) -> Arc<Principal> {

@@ -1,36 +1,20 @@
-//! The answers of A2A that a router changes: a card names the router, and a list has the tasks of all regions.
+//! The list of A2A, which at a router has the tasks of all regions.
 
 use api::{
     Text, a2a,
     cursor::{Place, Scan, page, parse_cursor},
     error::{self, ApiError},
 };
-use axum::{
-    http::{StatusCode, header},
-    response::{IntoResponse as _, Response},
-};
+use axum::response::{IntoResponse as _, Response};
 use edge::Json;
 use serde::Deserialize;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
 use crate::{
     callers::Caller,
     forward::Outgoing,
     state::{Shared, read_json},
 };
-
-/// Lets the card in a node's response name another origin.
-pub(crate) async fn card_at(origin: &str, mut response: Response) -> Result<Response, ApiError> {
-    if response.status() != StatusCode::OK {
-        return Ok(response);
-    }
-    let mut headers = std::mem::take(response.headers_mut());
-    headers.remove(header::CONTENT_LENGTH);
-    let mut card: Map<String, Value> = read_json(response).await?;
-    let interfaces = a2a::interfaces(origin, card.get("name").and_then(Value::as_str).unwrap_or_default());
-    card.insert("supportedInterfaces".to_owned(), interfaces);
-    Ok((headers, Json(card)).into_response())
-}
 
 /// Answers `ListTasks`.
 pub(crate) async fn list(router: &Shared, caller: &Caller, request: &Outgoing) -> Result<Response, ApiError> {

@@ -26,6 +26,7 @@ mod client;
 mod connections;
 mod cutoff;
 mod detour;
+mod discovery;
 mod dispatch;
 #[cfg(test)]
 mod fixture;

@@ -30,7 +30,7 @@ use tonic::Status;
 use tower::{ServiceExt as _, util::MapRequestLayer};
 
 use crate::{
-    a2a, certificates, changes, dispatch,
+    certificates, changes, discovery, dispatch,
     forward::{self, Outgoing, RETRY_TIMEOUT},
     grpc::{self, is_call},
     moves,
@@ -45,7 +45,9 @@ pub(crate) fn routes(shared: Arc<Shared>, edge: Edge, secret: Option<HeaderValue
     for (operation, route) in Operation::routes() {
         let Ok(method) = MethodFilter::try_from(route.method.clone()) else { continue };
         let forwarded = || match operation {
-            Operation::GetAgentCard => on(method, agent_card).layer(Extension(edge.clone())),
+            Operation::GetAgentCard | Operation::GetMcpMetadata => {
+                on(method, discover).layer(Extension((edge.clone(), operation)))
+            }
             _ => on(method, move |router, request| forward(router, operation, request)),
         };
         http = http.route(route.path, own_handler(operation, &route).unwrap_or_else(forwarded));
@@ -118,16 +120,16 @@ async fn forward(
     answer(&router, parts, body).await
 }
 
-/// Forwards the request for a card, which names the node, and lets it name this router.
-async fn agent_card(
+/// Forwards the request for a document that names the node, and lets it name this router.
+async fn discover(
     router: State<Arc<Shared>>,
-    Extension(edge): Extension<Edge>,
+    Extension((edge, operation)): Extension<(Edge, Operation)>,
     request: Request,
 ) -> Result<Response, ApiError> {
     let (parts, body) = request.into_parts();
     let (origin, is_head) = (edge.own_origin(&parts)?, parts.method == Method::HEAD);
-    let response = forward(router, Operation::GetAgentCard, Request::from_parts(parts, body)).await?;
-    if is_head { Ok(response) } else { a2a::card_at(&origin, response).await }
+    let response = forward(router, operation, Request::from_parts(parts, body)).await?;
+    if is_head { Ok(response) } else { discovery::at(&origin, operation, response).await }
 }
 
 async fn answer(router: &Arc<Shared>, parts: Parts, body: Bytes) -> Result<Response, ApiError> {

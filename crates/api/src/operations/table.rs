@@ -461,6 +461,8 @@ operations! {
         http(GET "/openapi.json", Nearest, Read, Counted);
     ExplainError: Site, Public,
         http(GET "/errors/{code}", Nearest, Read, Counted);
+    GetMcpMetadata: Site, Public,
+        http(GET "/.well-known/oauth-protected-resource/mcp", Nearest, Read, Counted);
     GetRunbook: Site, Public,
         http(GET "/runbooks/{file}", Nearest, Read, Counted);
     // The request within is admitted, measured and audited by its own row.

@@ -117,6 +117,15 @@ impl Issuers {
         self.issuers.is_empty()
     }
 
+    /// Those that are safe URLs. An issuer whose keys are configured may be any text.
+    pub(crate) fn urls(&self) -> Vec<&str> {
+        self.issuers
+            .iter()
+            .map(|issuer| issuer.issuer.as_str())
+            .filter(|url| check_url(url).is_ok())
+            .collect()
+    }
+
     /// The tenants that their settings name.
     pub(crate) fn tenants(&self) -> impl Iterator<Item = &String> {
         self.issuers.iter().flat_map(|issuer| match &issuer.rules.tenancy {

@@ -361,3 +361,27 @@ async fn certificates_identify_clients_at_nodes_and_through_routers() {
         assert_eq!(request().send().await.unwrap().status(), 401);
     }
 }
+
+#[tokio::test]
+async fn an_mcp_client_without_a_token_learns_where_to_sign_in() {
+    const PATH: &str = "/.well-known/oauth-protected-resource/mcp";
+    let env = [("JWT_SECRET", "a-secret-of-the-issuers-that-is-long-enough-for-any-of-the-hashes")];
+    for (issuers, expected) in
+        [(["billing", ISSUER], Some([ISSUER])), (["billing", "http://id.example"], None)]
+    {
+        let table = |(name, issuer): (&str, &str)| {
+            format!(
+                "[auth.jwt.{name}]\nissuer = '{issuer}'\naudience = 'orchestra'\nsecret_env = 'JWT_SECRET'\n"
+            )
+        };
+        let config: String = ["a", "b"].into_iter().zip(issuers).map(table).collect();
+        let site = Site::start(tempfile::tempdir().unwrap(), (&config, ""), &env, None).await;
+        for (url, _) in &site.doors {
+            let response = site.http.get(format!("{url}{PATH}")).send().await.unwrap();
+            assert_eq!(response.status().as_u16(), if expected.is_some() { 200 } else { 404 }, "{url}");
+            let metadata: Value = response.json().await.unwrap();
+            assert_eq!(metadata["authorization_servers"], json!(expected));
+            assert_eq!(metadata["resource"], json!(expected.map(|_| format!("{url}/mcp"))));
+        }
+    }
+}

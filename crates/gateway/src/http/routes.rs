@@ -100,6 +100,7 @@ fn handler(operation: Operation, method: MethodFilter) -> Option<MethodRouter<Ar
         Operation::ListModels => on(method, openai::models),
         Operation::GetModel => on(method, openai::model),
         Operation::ServeMcp => on(method, mcp::serve),
+        Operation::GetMcpMetadata => on(method, mcp::metadata),
         Operation::ServeA2a | Operation::ServeA2aWithSlash => on(method, a2a::serve),
         Operation::GetAgentCard => on(method, a2a::card),
         Operation::ListWorkflows => on(method, workflows::list),

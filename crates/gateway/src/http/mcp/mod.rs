@@ -10,6 +10,7 @@ mod approvals;
 mod call;
 mod exchange;
 mod large;
+mod metadata;
 mod protocol;
 mod results;
 mod tasks;
@@ -26,6 +27,7 @@ use edge::{Endpoints, parse_with_value_at};
 use serde_json::{Value, json};
 use workflow::payload::Payload;
 
+pub(super) use self::metadata::metadata;
 use self::{
     exchange::Exchange,
     protocol::{Client, SESSION_HEADER},

@@ -8,7 +8,8 @@ use serde_json::{Value, json};
 use crate::http::json_rpc::{Error, INVALID_PARAMS, Message};
 
 const STATELESS: &str = "2026-07-28";
-/// The revisions with a handshake, newest first. They agree in all that this server does.
+/// The revisions with a handshake, newest first. They agree in all that this server does: it refuses
+/// batches, which only the oldest has.
 const WITH_HANDSHAKE: [&str; 3] = ["2025-11-25", "2025-06-18", "2025-03-26"];
 const TASKS: &str = "io.modelcontextprotocol/tasks";
 pub(super) const SESSION_HEADER: &str = "mcp-session-id";
