@@ -2,14 +2,14 @@
 
 use reqwest::{Method, RequestBuilder, StatusCode};
 use serde_json::{Value, json};
-use testkit::ServerEvents;
+use testkit::{ServerEvents, wait_until};
 
 use crate::{
-    fixture::Fixture,
+    fixture::{Fixture, TIMEOUT},
     roles::{node_with, token},
 };
 
-const WORKFLOWS: [&str; 7] = [
+const WORKFLOWS: [&str; 9] = [
     "{name: echo, expose: a2a, steps: [{id: a, value: input}]}",
     "{name: hidden, expose: mcp, steps: [{id: a, value: input}]}",
     "{name: greet, expose: a2a, inputs: {who: {type: string}}, steps: [{id: a, value: \"'Hi ' + input.who\"}]}",
@@ -18,6 +18,9 @@ const WORKFLOWS: [&str; 7] = [
     "{name: pay, expose: a2a, steps: [{id: a, value: input}, {id: b, wait: {approval: a}}, \
      {id: c, value: steps.b.output}]}",
     "{name: parent, expose: a2a, steps: [{id: a, child: {workflow: pay, input: input}}]}",
+    "{name: once, steps: [{id: a, wait: {signal: go}}]}",
+    "{name: twice, expose: a2a, steps: [{id: a, child: {workflow: once, input: input}}, \
+     {id: b, child: {workflow: once, input: input}}]}",
 ];
 const CARD: &str = "/a2a/greet/.well-known/agent-card.json";
 
@@ -211,6 +214,38 @@ async fn a_repeated_answer_is_not_the_next_one_and_a_subscriber_sees_the_end() {
     let [.., artifact, last] = &results[..] else { panic!("{results:?}") };
     assert_eq!(artifact["artifactUpdate"]["artifact"]["parts"], json!([{"text": "Two"}]));
     assert_eq!(state(&last["statusUpdate"]), "COMPLETED");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_interrupted_answer_to_a_child_does_not_reach_the_next_child() {
+    let agents = Agents::start().await;
+    let (node, task) = (&agents.0, agents.send("twice", &message("1", json!({"text": "Go"}))).await);
+    let list = format!("/v1/sessions?parent={}", task["id"].as_str().unwrap());
+    let until_child_asks = async |number: usize| {
+        let asking = wait_until("a child that asks", TIMEOUT, async || {
+            let children = node.get(&list).await.1["sessions"].take();
+            let task = agents.result("twice", "GetTask", &json!({"id": task["id"]})).await;
+            let has_begun = children.as_array().unwrap().len() == number;
+            (has_begun && state(&task) == "INPUT_REQUIRED").then_some(children)
+        });
+        asking.await.unwrap()
+    };
+    let signal = format!("/v1/sessions/{}/signal", until_child_asks(1).await[0]["id"].as_str().unwrap());
+    let keyed = |request: RequestBuilder| request.header("idempotency-key", "k");
+    let one = answer(&task, "2", json!({"text": "One"}));
+
+    // The child has seen the key, so the attempt ends before the task stores it, as when a node dies.
+    let other = node.request(Method::POST, &signal).json(&json!({"name": "other", "payload": 0}));
+    assert!(node.send(keyed(other)).await.0.is_success());
+    let (_, failed) = node.send(keyed(agents.request("twice", "SendMessage", &one))).await;
+    assert_eq!(failed["error"]["data"][0]["reason"], "IDEMPOTENCY_KEY_REUSED", "{failed}");
+    assert!(node.post(&signal, &json!({"name": "go", "payload": "One"})).await.0.is_success());
+    until_child_asks(2).await;
+
+    let (_, repeated) = node.send(keyed(agents.request("twice", "SendMessage", &one))).await;
+    assert_eq!(asked(&repeated["result"]["task"])["signal"], "go");
+    let ended = agents.send("twice", &answer(&task, "3", json!({"text": "Two"}))).await;
+    assert_eq!(output(&ended), &json!({"text": "Two"}));
 }
 
 #[tokio::test(flavor = "multi_thread")]

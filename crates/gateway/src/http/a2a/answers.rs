@@ -136,7 +136,7 @@ impl Exchange {
         self.act(Operation::ApproveStep, Some(id), deciding).await.map(|()| id)
     }
 
-    /// Sends a signal that the task waits for. Returns the session that got it.
+    /// Sends a signal that the task waits for. Returns the session that got it, or else the task.
     async fn signal(&self, task: SessionId, content: Content, key: &str) -> Result<SessionId> {
         let (sessions, tenant) = (&self.gateway.sessions, &self.caller.tenant);
         let (open, payload) = (sessions.reads.asks(tenant, task, 0).await?.open, input::payload(content)?);
@@ -150,7 +150,7 @@ impl Exchange {
             signals.iter().find(|(_, name)| **name == signal).map(|awaited| (*awaited, payload))
         });
         let has_approval = open.iter().any(|(_, ask)| matches!(ask, Ask::Approval { .. }));
-        let ((id, name), payload) = match (named, &signals[..]) {
+        let ((_, name), payload) = match (named, &signals[..]) {
             (Some(named), _) => named,
             (None, _) if has_approval => {
                 let detail =
@@ -166,7 +166,33 @@ impl Exchange {
                 return Err(ApiError::invalid(format!("message.parts: {expected}")).into());
             }
         };
-        let sending = sessions.steering.signal(tenant, id, name.clone(), payload.into(), Some(key));
-        Ok(self.act(Operation::SignalSession, Some(id), sending).await.map(|()| id)?)
+        for &(id, _) in signals.iter().filter(|(_, awaited)| *awaited == name) {
+            if self.bind(task, key, (id, name.as_str())).await? {
+                let sending = sessions.steering.signal(tenant, id, name.clone(), payload.into(), Some(key));
+                return Ok(self.act(Operation::SignalSession, Some(id), sending).await.map(|()| id)?);
+            }
+        }
+        // An earlier attempt was for a wait that is over.
+        Ok(task)
+    }
+
+    /// Binds a message to the signal of one session. Returns false if an earlier attempt has bound it to another.
+    ///
+    /// A child and the task store the key in separate commits. If a node dies between the two, only this keeps the
+    /// repeated message from answering the next wait.
+    async fn bind(&self, task: SessionId, key: &str, (id, name): (SessionId, &str)) -> api::Result<bool> {
+        let (store, tenant) = (&self.gateway.sessions.store, &self.caller.tenant);
+        // No key of a client has a line break.
+        let key = format!("{key}\nreceiver");
+        if id == task && !store.has_used_key(tenant, task, &key)? {
+            return Ok(true);
+        }
+        let receiver = id.to_string();
+        let request = [receiver.as_str(), name];
+        let claiming = store.claim(tenant, task, &key, &request);
+        match self.act(Operation::SignalSession, Some(id), claiming).await {
+            Err(error) if error.code == error::KEY_REUSED => Ok(false),
+            claimed => claimed.map(|()| true),
+        }
     }
 }
