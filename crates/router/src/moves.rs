@@ -35,19 +35,20 @@ async fn refresh(of: &Shared, region: &Region) {
 
 /// Makes a standby the owner of a region's sessions. Idempotent if it names a location.
 pub(super) async fn fail_over(
-    State(of): State<Arc<Shared>>,
+    State(shared): State<Arc<Shared>>,
     Path(name): Path<String>,
     query: Result<Query<FailOverQuery>, QueryRejection>,
     parts: Parts,
     body: Body,
 ) -> Result<Response, ApiError> {
-    let region = of.topology.find(&name).ok_or_else(|| ApiError::not_found(format!("region {name:?}")))?;
+    let region =
+        shared.topology.find(&name).ok_or_else(|| ApiError::not_found(format!("region {name:?}")))?;
     let (mut request, to): (Promote, _) = (parse(body)?, query?.0.to);
     // Standbys can be compared only by answers of the same moment.
-    refresh(&of, region).await;
+    refresh(&shared, region).await;
     let is_away = |owner: &usize| region.location(*owner).is_some_and(|location| location != name);
     let node = if let Some(to) = &to {
-        check_location(&of, to).map_err(|unknown| conflict(unknown.detail))?;
+        check_location(&shared, to).map_err(|unknown| conflict(unknown.detail))?;
         let node = region.standby(|location| location == Some(to)).or_else(|| region.owner_in(to));
         node.ok_or_else(|| conflict(format!("no standby of region {name} in {to} answers")))?
     } else if let Some(owner) = region.acting().filter(|owner| request.force && is_away(owner)) {
@@ -65,16 +66,16 @@ pub(super) async fn fail_over(
     if is_return && region.drained().contains(&name) {
         request.undrained = Some(name.clone());
     }
-    let response = promote(&of, &parts, (region, node), &request).await?;
+    let response = promote(&shared, &parts, (region, node), &request).await?;
     if !response.status().is_success() {
         return Ok(response);
     }
     region.expect_owner();
-    for other in of.topology.regions.iter().filter(|other| is_return && other.name != name) {
-        refresh(&of, other).await;
+    for other in shared.topology.regions.iter().filter(|other| is_return && other.name != name) {
+        refresh(&shared, other).await;
         if other.drained().contains(&name) {
             let request = Promote { undrained: Some(name.clone()), ..Promote::default() };
-            let response = promote(&of, &parts, (other, owner(other).await?), &request).await?;
+            let response = promote(&shared, &parts, (other, owner(other).await?), &request).await?;
             if !response.status().is_success() {
                 return Ok(response);
             }

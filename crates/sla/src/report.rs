@@ -130,9 +130,10 @@ pub struct Coverage {
 }
 
 impl From<&Objective> for Coverage {
-    fn from(of: &Objective) -> Self {
-        let [tenant, workflow, role, provider] = [&of.tenant, &of.workflow, &of.role, &of.provider]
-            .map(|label| (!label.is_empty()).then(|| label.clone()));
+    fn from(objective: &Objective) -> Self {
+        let [tenant, workflow, role, provider] =
+            [&objective.tenant, &objective.workflow, &objective.role, &objective.provider]
+                .map(|label| (!label.is_empty()).then(|| label.clone()));
         Self { tenant, workflow, role, provider }
     }
 }

@@ -144,9 +144,9 @@ async fn a_replica_that_a_sentinel_takes_for_the_master_is_not_used() {
 #[tokio::test]
 async fn a_sentinel_that_is_out_of_date_does_not_hide_the_others() {
     let master = RedisServer::start(&[]).await.unwrap();
-    // Of a server that does not exist, so that the Sentinels do not learn of each other.
-    let of = format!("127.0.0.1 {}", testkit::free_address().unwrap().port());
-    let replica = RedisServer::start(&["--replicaof", &of]).await.unwrap();
+    // The replica follows a server that does not exist, so that the Sentinels do not learn of each other.
+    let absent_master = format!("127.0.0.1 {}", testkit::free_address().unwrap().port());
+    let replica = RedisServer::start(&["--replicaof", &absent_master]).await.unwrap();
     let stale = RedisServer::start_sentinel(&replica).await.unwrap();
     let current = RedisServer::start_sentinel(&master).await.unwrap();
     let url = format!("redis+sentinel://{},{}/main", stale.address(), current.address());

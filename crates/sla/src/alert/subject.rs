@@ -31,11 +31,11 @@ pub struct Subject {
 }
 
 impl Subject {
-    fn new(of: &Objective, window: Window, now: Timestamp) -> Self {
+    fn new(objective: &Objective, window: Window, now: Timestamp) -> Self {
         Self {
-            indicator: of.indicator.name().into(),
+            indicator: objective.indicator.name().into(),
             objective: None,
-            covers: of.into(),
+            covers: objective.into(),
             period: window.period(now).bounds(),
             failures: false,
             limit_ms: None,
@@ -62,13 +62,13 @@ impl Rule {
                 Some(Subject::new(&fallbacks, *over, now))
             }
             Condition::Threshold { metric, above, limit, over } => {
-                let of = metric.objective()?;
-                let is_of_objective = self.name.strip_suffix(MEAN_SUFFIX) == Some(of.name.as_str());
+                let objective = metric.objective()?;
+                let is_of_objective = self.name.strip_suffix(MEAN_SUFFIX) == Some(objective.name.as_str());
                 Some(Subject {
-                    objective: is_of_objective.then(|| of.name.clone()),
+                    objective: is_of_objective.then(|| objective.name.clone()),
                     failures: metric.unit() == Unit::Share,
                     limit_ms: (*above && metric.unit() == Unit::Duration).then(|| to_unit(false, *limit)),
-                    ..Subject::new(of, *over, now)
+                    ..Subject::new(objective, *over, now)
                 })
             }
         }
