@@ -85,7 +85,7 @@ scenario('an alert shows its present value, and whether anybody is told', async 
 
   const page = await place.open(reader.base, '/sla');
   const [webhook, heartbeat] = ['Webhook', 'Heartbeat'].map((name) => row(page, 'Who is told', new RegExp(`^${name}`)));
-  const bothShow = (text) => Promise.all([webhook, heartbeat].map((of) => of.getByText(text).waitFor()));
+  const bothShow = (text) => Promise.all([webhook, heartbeat].map((receiver) => receiver.getByText(text).waitFor()));
   await webhook.getByText('untried').waitFor();
   await checkPresentValue(page, fail, pager);
   await bothShow('accepted');

@@ -26,7 +26,8 @@ async function openNode({ directory, running, open }, path) {
 }
 
 async function checkLimits({ call, page, row }) {
-  const limits = async () => (await call('GET', '/v1/queues')).queues.map((of) => [of.queue, of.limit, of.per_ms]);
+  const limits = async () =>
+    (await call('GET', '/v1/queues')).queues.map((queue) => [queue.queue, queue.limit, queue.per_ms]);
   await call('PUT', '/v1/queues/mail', { limit: 5 });
   await button(row('mail'), 'Set limit').click();
   await call('PUT', '/v1/queues/alerts', { limit: 1 });
@@ -95,7 +96,7 @@ scenario('versions show which workers are needed, and stranded sessions can be m
   const { call, work, page, row } = await openNode(tools, '/versions');
   await page.getByText('No worker has a version').waitFor();
   const find = async (version) =>
-    (await call('GET', '/v1/versions')).versions.find((of) => of.queue === 'orders' && of.version === version);
+    (await call('GET', '/v1/versions')).versions.find((other) => other.queue === 'orders' && other.version === version);
   const deploy = async (version, ...more) => {
     const options = ['--name', `packer-${version}`, '--worker-version', version, '--queue', 'orders', ...more];
     const worker = work(options, ['echo', `"${version}"`]);

@@ -13,7 +13,7 @@ import { Await, useIsStale } from './loaded';
 import { getSeries, isPartial, SeriesGaps } from './series';
 import { regionColumn, Table } from './table';
 
-// Without a delivery, no node is known to send to this receiver.
+// `delivery` is absent if no node is known to send to this receiver.
 type Receiver = { name: Api.AlertDelivery['receiver']; region?: string | null; delivery?: Api.AlertDelivery };
 
 const STATES = ['firing', 'pending', 'resolved', 'inactive'];
@@ -46,10 +46,11 @@ const causeOf = ({ status }: Api.AlertDelivery) => (status ? `refused with HTTP 
 
 // A sentence for each receiver that does not get what it is sent.
 export function deliveryProblems({ deliveries = [] }: Api.AlertList): string[] {
-  const sentences = deliveries.flatMap((of) => {
-    if (!of.failing_since) return [];
-    const what = of.receiver === 'webhook' ? 'Nobody is told of alerts' : 'The heartbeat does not arrive';
-    return `${what}${of.region ? ` in ${of.region}` : ''}: ${causeOf(of)} since ${time(of.failing_since)}`;
+  const sentences = deliveries.flatMap((delivery) => {
+    if (!delivery.failing_since) return [];
+    const what = delivery.receiver === 'webhook' ? 'Nobody is told of alerts' : 'The heartbeat does not arrive';
+    const where = delivery.region ? ` in ${delivery.region}` : '';
+    return `${what}${where}: ${causeOf(delivery)} since ${time(delivery.failing_since)}`;
   });
   return [...new Set(sentences)];
 }
@@ -58,14 +59,16 @@ function receiversOf({ alerts, deliveries = [] }: Api.AlertList): Receiver[] {
   const regions = [...new Set([...alerts, ...deliveries].map(({ region }) => region))];
   const all: Receiver[] = regions.flatMap((region) =>
     (['webhook', 'heartbeat'] as const).flatMap((name) => {
-      const found = deliveries.filter((of) => of.receiver === name && of.region === region);
+      const found = deliveries.filter((delivery) => delivery.receiver === name && delivery.region === region);
       return (found.length > 0 ? found : [undefined]).map((delivery) => ({ name, region, delivery }));
     }),
   );
   // Where a receiver is not set up, every region and node would say the same.
-  const alike = Map.groupBy(all, (of) => (of.delivery?.state === 'unconfigured' ? of.name : of));
+  const alike = Map.groupBy(all, (receiver) =>
+    receiver.delivery?.state === 'unconfigured' ? receiver.name : receiver,
+  );
   return [...alike.values()].flatMap((rows) => {
-    const region = [...new Set(rows.map((of) => of.region))].join(', ');
+    const region = [...new Set(rows.map((receiver) => receiver.region))].join(', ');
     return rows.slice(0, 1).map((first) => ({ ...first, region }));
   });
 }
@@ -96,10 +99,10 @@ function Receivers({ list }: { list: Api.AlertList }): JSX.Element {
         columns={[
           [
             'Receiver',
-            (of) => (
+            (receiver) => (
               <>
-                <strong>{RECEIVERS[of.name]}</strong>
-                <small>{detailsOf(of)}</small>
+                <strong>{RECEIVERS[receiver.name]}</strong>
+                <small>{detailsOf(receiver)}</small>
               </>
             ),
             'text',
@@ -117,7 +120,7 @@ function Receivers({ list }: { list: Api.AlertList }): JSX.Element {
   );
 }
 
-// The link is an extra: without it, the name of the alert still leads to its measurements, and to any error.
+// Shows no error if the load fails: the name of the alert leads to the same measurements, and that page shows it.
 function AlertSessions({ subject, region }: { subject: Api.AlertSubject; region?: string | null }): JSX.Element | null {
   const { indicator, covers, period, failures: failed, limit_ms: fromMs } = subject;
   const parameters = { indicator, ...covers, window: period.name, region, points: 'false' };
@@ -156,21 +159,21 @@ function Name({ alert }: { alert: Api.Alert }): JSX.Element {
 }
 
 function AlertTable({ alerts, empty, told }: { alerts: Api.Alert[]; empty: string; told?: boolean }): JSX.Element {
-  const value = (of: Api.Alert) => (
+  const value = (alert: Api.Alert) => (
     <>
-      <strong>{alertValue(of)}</strong>
-      {of.evaluated_at && (
+      <strong>{alertValue(alert)}</strong>
+      {alert.evaluated_at && (
         <small>
-          at <Time at={of.evaluated_at} />
+          at <Time at={alert.evaluated_at} />
         </small>
       )}
     </>
   );
-  const state = (of: Api.Alert) => {
-    const since = of.state === 'resolved' ? of.resolved_at : of.since;
+  const state = (alert: Api.Alert) => {
+    const since = alert.state === 'resolved' ? alert.resolved_at : alert.since;
     return (
       <>
-        <State name={of.state} />
+        <State name={alert.state} />
         {since && (
           <small>
             since <Time at={since} />
@@ -179,9 +182,9 @@ function AlertTable({ alerts, empty, told }: { alerts: Api.Alert[]; empty: strin
       </>
     );
   };
-  const notified = (of: Api.Alert) =>
-    of.state === 'pending' ? null : (
-      <State name={of.notified ? 'sent' : 'not sent'} tone={of.notified ? 'good' : 'wait'} />
+  const notified = (alert: Api.Alert) =>
+    alert.state === 'pending' ? null : (
+      <State name={alert.notified ? 'sent' : 'not sent'} tone={alert.notified ? 'good' : 'wait'} />
     );
   return (
     <Table
@@ -189,7 +192,7 @@ function AlertTable({ alerts, empty, told }: { alerts: Api.Alert[]; empty: strin
       keyOf={({ alert, region }) => JSON.stringify([alert, region])}
       empty={empty}
       columns={[
-        ['Alert', (of) => <Name alert={of} />, 'text'],
+        ['Alert', (alert) => <Name alert={alert} />, 'text'],
         regionColumn(alerts),
         ['State', state],
         ['Value', value],

@@ -24,40 +24,42 @@ export const indicatorName = (indicator: string): string => INDICATORS[indicator
 export const statisticName = ({ statistic }: Pick<Api.Objective, 'statistic'>): string =>
   statistic === 'ratio' ? 'success' : statistic.replace(/^p/, 'P');
 
-// Only a router knows the names, and only of the regions that have answered.
+// Only a router knows the names of regions, and only of those that have answered.
 export const regionName = ({ regions }: Api.ServiceLevels, number?: number | string | null): string | undefined =>
-  number == null ? undefined : regions?.find((of) => of.number === Number(number))?.region;
+  number == null ? undefined : regions?.find((region) => region.number === Number(number))?.region;
 
 // Regions may each have an objective of the same name.
 export const objectiveKey = ({ name, region }: Api.Objective): string => JSON.stringify([name, region]);
 
-export function promise(report: Api.ServiceLevels, of: Api.Objective): string {
-  const limits = Object.entries(of.covers ?? {}).map(([label, value]) => `${label} ${value}`);
-  if (of.region != null) limits.push(`in ${regionName(report, of.region) ?? 'this region'}`);
-  const target = `${statisticName(of)} ${of.comparator === '<' ? 'below' : 'at least'} ${measure(of, of.target)}`;
+export function promise(report: Api.ServiceLevels, objective: Api.Objective): string {
+  const limits = Object.entries(objective.covers ?? {}).map(([label, value]) => `${label} ${value}`);
+  if (objective.region != null) limits.push(`in ${regionName(report, objective.region) ?? 'this region'}`);
+  const comparison = objective.comparator === '<' ? 'below' : 'at least';
+  const target = `${statisticName(objective)} ${comparison} ${measure(objective, objective.target)}`;
   return [target, ...limits].join(', ');
 }
 
-// `isShort` says that a region or a node is missing, which may have had the misses.
-export function Verdict({ of, isShort }: { of: Api.Objective; isShort: boolean }): JSX.Element {
+// `isShort` says that a region or a node has not answered, whose measurements may breach the objective.
+export function Verdict({ objective, isShort }: { objective: Api.Objective; isShort: boolean }): JSX.Element {
   const isStale = useIsStale();
-  if (of.state === 'breached') return <State name="breached" />;
+  if (objective.state === 'breached') return <State name="breached" />;
   if (isShort) return <State name="not known" />;
-  if (of.state === 'met') return <State name={isStale ? 'was met' : 'met'} />;
-  return <State name={of.n > 0 ? 'too little data' : 'no data'} />;
+  if (objective.state === 'met') return <State name={isStale ? 'was met' : 'met'} />;
+  return <State name={objective.n > 0 ? 'too little data' : 'no data'} />;
 }
 
-export function Reached({ of, isShort }: { of: Api.Objective; isShort: boolean }): JSX.Element {
+function Reached({ objective, isShort }: { objective: Api.Objective; isShort: boolean }): JSX.Element {
   return (
     <>
-      <strong>{measure(of, of.value)}</strong>
+      <strong>{measure(objective, objective.value)}</strong>
       {isShort && <small>in part</small>}
     </>
   );
 }
 
 // Too few measurements tell as little about the budget as about the objective.
-export const hasBudget = (of: Api.Objective): boolean => of.state !== 'insufficient_data' && of.budget_left !== null;
+export const hasBudget = (objective: Api.Objective): boolean =>
+  objective.state !== 'insufficient_data' && objective.budget_left !== null;
 
 export function Budget({ left, isShort }: { left: number | null; isShort: boolean }): JSX.Element {
   if (left === null || (isShort && left >= 0)) return <>{NONE}</>;
@@ -69,11 +71,29 @@ export function Budget({ left, isShort }: { left: number | null; isShort: boolea
   );
 }
 
+export const stateColumn = (isShort: boolean): Column<Api.Objective> => [
+  'State',
+  (objective) => <Verdict objective={objective} isShort={isShort} />,
+];
+
+export const valueColumn = (title: string, isShort: boolean): Column<Api.Objective> => [
+  title,
+  (objective) => (objective.value === null ? null : <Reached objective={objective} isShort={isShort} />),
+  'number',
+];
+
+export const budgetColumn = (isShort: boolean): Column<Api.Objective> => [
+  'Budget left',
+  (objective) => (hasBudget(objective) ? <Budget left={objective.budget_left} isShort={isShort} /> : null),
+];
+
 // What a report leaves out. `region` is the only one that a router was asked for.
 export function Gaps({ report, region }: { report: Api.ServiceLevels; region?: string | null }): JSX.Element {
-  const parts = (report.regions ?? [{ ...report, region }]).filter((of) => of.nodes_missing.length > 0);
-  const nodes = useNodeNames(parts.map((of) => of.region));
-  const silent = parts.map((of) => nodes.list(of.nodes_missing, of.region) + (of.region ? ` in ${of.region}` : ''));
+  const parts = (report.regions ?? [{ ...report, region }]).filter((part) => part.nodes_missing.length > 0);
+  const nodes = useNodeNames(parts.map((part) => part.region));
+  const silent = parts.map(
+    (part) => nodes.list(part.nodes_missing, part.region) + (part.region ? ` in ${part.region}` : ''),
+  );
   const periods = report.maintenance.map(({ when, now }) => plain(when) + (now ? ' (now)' : '')).join('; ');
   return (
     <>
@@ -89,11 +109,12 @@ export function ByRegion({ report }: { report: Api.ServiceLevels }): JSX.Element
   if (!regions) return null;
   const answered = regions.map((region): Column<Api.Objective> => {
     const cell = (row: Api.Objective) => {
-      const of = region.objectives.find((other) => objectiveKey(other) === objectiveKey(row));
+      const objective = region.objectives.find((other) => objectiveKey(other) === objectiveKey(row));
       return (
-        of && (
+        objective && (
           <>
-            <Verdict of={of} isShort={isPartial(region)} /> {of.value !== null && measure(of, of.value)}
+            <Verdict objective={objective} isShort={isPartial(region)} />{' '}
+            {objective.value !== null && measure(objective, objective.value)}
           </>
         )
       );
@@ -106,7 +127,7 @@ export function ByRegion({ report }: { report: Api.ServiceLevels }): JSX.Element
       <Table
         rows={objectives}
         keyOf={objectiveKey}
-        columns={[['Objective', (of) => of.name, 'text'], ...answered, ...silent]}
+        columns={[['Objective', (objective) => objective.name, 'text'], ...answered, ...silent]}
       />
     </Panel>
   );
@@ -126,10 +147,10 @@ export function Outages({ report }: { report: Api.ServiceLevels }): JSX.Element 
         keyOf={({ from, region }) => `${from} ${region}`}
         empty={downtime == null ? 'Outages are listed once the upgrade to release 0.5 is finalized.' : none}
         columns={[
-          ['From', (of) => <Time at={of.from} />],
-          ['Until', (of) => (of.open ? <State name="ongoing" tone="bad" /> : <Time at={of.until} />)],
+          ['From', (outage) => <Time at={outage.from} />],
+          ['Until', (outage) => (outage.open ? <State name="ongoing" tone="bad" /> : <Time at={outage.until} />)],
           regionColumn(outages),
-          ['Lasted', (of) => ms(60_000 * of.minutes), 'number'],
+          ['Lasted', (outage) => ms(60_000 * outage.minutes), 'number'],
         ]}
       />
     </Panel>
@@ -144,9 +165,13 @@ export function Takeovers({ report: { takeovers } }: { report: Api.ServiceLevels
         rows={takeovers.toReversed()}
         keyOf={({ epoch, region }) => `${epoch} ${region}`}
         columns={[
-          ['At', (of) => <Time at={of.at} />],
+          ['At', (takeover) => <Time at={takeover.at} />],
           regionColumn(takeovers),
-          ['Lost sessions', (of) => (of.lost_sessions === null ? 'not known' : count(of.lost_sessions)), 'number'],
+          [
+            'Lost sessions',
+            (takeover) => (takeover.lost_sessions === null ? 'not known' : count(takeover.lost_sessions)),
+            'number',
+          ],
         ]}
       />
     </Panel>

@@ -35,9 +35,9 @@ import { percent, sum, usd } from '../format';
 import { useLoad } from '../load';
 import type { PageProps } from '../location';
 
-// The last colour is that of all other groups.
+// The last colour of the palette is kept for the bar that sums up all further groups.
 const GROUPS_DRAWN = PALETTE.length - 1;
-// The choice that explains labels while none is counted.
+// The grouping that is offered while no label is counted. Its tab explains how to count one.
 const NO_LABEL = 'label';
 
 // Stacked bars of the dearest groups, and one for all the others.
@@ -62,7 +62,7 @@ function Groups({ series, by }: { series: Series; by: string }): JSX.Element {
   const isShort = isPartial(series);
   const share = ({ cost_microusd: cost }: Trend['total']) => cost / total.cost_microusd;
   const hasChildren =
-    by === 'workflow' && groups.some((of) => (of.cost_with_children_microusd ?? 0) > of.cost_microusd);
+    by === 'workflow' && groups.some((group) => (group.cost_with_children_microusd ?? 0) > group.cost_microusd);
   // Sessions cannot be searched by the other groupings, so every row would open the same list.
   const isSearchable = ['workflow', 'region'].includes(by) || by.startsWith(LABEL);
   return (

@@ -21,7 +21,7 @@ export function DeadLetters({ query }: { query: URLSearchParams }): JSX.Element 
   const loaded = useLoad(['dead letters', filter], (signal) => findSessions(filter, LETTERS_MAX, signal));
   const [selected, setSelected] = useState<SessionSummary[]>([]);
   const listed = loaded.data?.sessions ?? [];
-  const isAmong = (sessions: SessionSummary[], id?: string | null) => sessions.some((of) => of.id === id);
+  const isAmong = (sessions: SessionSummary[], id?: string | null) => sessions.some((session) => session.id === id);
   // Newer failures push a session off the page, which must not change what the user has selected.
   const rows = [...listed, ...selected.filter(({ id }) => !isAmong(listed, id))];
   // The retry of a failed parent goes on with its children.

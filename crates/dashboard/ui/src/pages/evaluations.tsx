@@ -25,7 +25,7 @@ import {
 import { findSession, hasEnded } from '../session/store';
 import { Fold } from '../session/turns';
 
-// Numbers of sessions, among which the children of trials count too.
+// These limits count sessions, so the children of trials use them up too.
 const LISTED_MAX = 500;
 const COMPARED_MAX = 100;
 // The search for trials reads every session that it passes.
@@ -94,8 +94,9 @@ export function Evaluations({ query }: PageProps): JSX.Element {
 
 async function getPairs(name: string, cursor: string | null, signal: AbortSignal) {
   const page = await findSessions({ label: `${TRIAL_LABEL}=${name}`, cursor }, COMPARED_MAX, signal);
-  const read = async ({ id, trial: of }: Api.SessionSummary): Promise<Pair[]> => {
-    const [original, trial] = await Promise.all([findSession(of?.original ?? id, signal), findSession(id, signal)]);
+  const read = async (summary: Api.SessionSummary): Promise<Pair[]> => {
+    const originalId = summary.trial?.original ?? summary.id;
+    const [original, trial] = await Promise.all([findSession(originalId, signal), findSession(summary.id, signal)]);
     return trial ? [{ original, trial }] : [];
   };
   return { page, pairs: (await Promise.all(page.sessions.filter(isTrial).map(read))).flat() };
@@ -106,8 +107,8 @@ type Row = { title: string; figures: [original: string, trial: string, change?: 
 // Only pairs of which both have ended count, so that the two columns are about the same inputs.
 function totalsOf(pairs: { original: Api.Session; trial: Api.Session }[]): Row[] {
   const [originals, trials] = [pairs.map(({ original }) => original), pairs.map(({ trial }) => trial)];
-  const total = (title: string, of: (session: Api.Session) => number, show: (value: number) => string): Row => {
-    const [from, to] = [sum(originals, of), sum(trials, of)];
+  const total = (title: string, figureOf: (session: Api.Session) => number, show: (value: number) => string): Row => {
+    const [from, to] = [sum(originals, figureOf), sum(trials, figureOf)];
     return { title, figures: [show(from), show(to), change(from, to)] };
   };
   const completed = (sessions: Api.Session[]) =>

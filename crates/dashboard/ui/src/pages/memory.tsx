@@ -93,9 +93,9 @@ function RecordTable({ url, records, empty, onChange }: TableProps): JSX.Element
             ),
             'text',
           ],
-          records.some((of) => 'score' in of) && ['Score', ({ score }) => Number(score).toFixed(2), 'number'],
-          ['Written', (of) => <Time at={of.written_at} />],
-          ['Expires', (of) => (of.expires_at ? <Time at={of.expires_at} /> : 'never')],
+          records.some((record) => 'score' in record) && ['Score', ({ score }) => Number(score).toFixed(2), 'number'],
+          ['Written', (record) => <Time at={record.written_at} />],
+          ['Expires', (record) => (record.expires_at ? <Time at={record.expires_at} /> : 'never')],
           may('memory.write') && ['Actions', actions, 'actions'],
         ]}
       />
@@ -123,7 +123,7 @@ function Listed({ url, query }: { url: string; query: URLSearchParams }): JSX.El
 // A search may cost a call of a model, so only the user repeats it. Its results follow the user's own changes.
 function Found({ url, query, round }: { url: string; query: URLSearchParams; round: number }): JSX.Element {
   const body = { text: query.get('text'), prefix: query.get('prefix') ?? '', limit: PAGE_SIZE };
-  // As an error, a failure would be tried again.
+  // A failure is returned as data, because `useLoad` would repeat a search that throws.
   const search = () => post<Api.RecordMatches>(`${url}/search`, body).catch((error: Error) => error);
   const loaded = useLoad(['found records', url, body, round], search, { once: true });
   const [changes, setChanges] = useState(new Map<string, Api.Record | null>());

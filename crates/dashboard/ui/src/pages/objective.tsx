@@ -277,7 +277,7 @@ function Details(props: Props & { asked: Parameters; query: URLSearchParams }): 
 async function read(asked: Parameters, signal: AbortSignal): Promise<Subject> {
   const { window, tenant, region } = asked;
   const first = await getReport({ window, tenant, region }, signal);
-  const objective = first.objectives.find((of) => of.name === asked.objective);
+  const objective = first.objectives.find(({ name }) => name === asked.objective);
   const covers = { ...objective?.covers, region: regionName(first, objective?.region) };
   const series = await getSeries(asked, signal, covers);
   // Unless a window is asked for, a report lists the outages and takeovers of this month.
@@ -302,7 +302,7 @@ export function ObjectivePage({ name, query }: PageProps): JSX.Element {
   const title = (
     <Stale.Provider value={useIsStale() || loaded.isStale === true}>
       {isIndicator ? capital(indicatorName(name)) : name}{' '}
-      {report && objective && <Verdict of={objective} isShort={isPartial(report)} />}
+      {report && objective && <Verdict objective={objective} isShort={isPartial(report)} />}
     </Stale.Provider>
   );
   return (

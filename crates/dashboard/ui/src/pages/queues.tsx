@@ -26,8 +26,8 @@ export const isWhole = (list: { nodes_missing?: number[]; missing_regions?: stri
 // Changes only what was edited, so that it does not undo what somebody else has set since the form was opened.
 async function setLimit(queue: string, { limit: tasks, per_ms: seconds }: Entries): Promise<string> {
   if (tasks === undefined && seconds === undefined) return `Left the limit of the queue ${queue} as it is.`;
-  // A request without a period keeps it, but one without a limit removes that.
-  const present = async () => (await getQueues()).queues.find((of) => of.queue === queue)?.limit ?? null;
+  // The API keeps the period if a request omits it, but removes an omitted limit, so the present one is sent again.
+  const present = async () => (await getQueues()).queues.find((other) => other.queue === queue)?.limit ?? null;
   const limit = tasks === undefined ? await present() : tasks ? Number(tasks) : null;
   const period = seconds === undefined ? undefined : seconds ? Math.round(1000 * Number(seconds)) : null;
   if (limit === null && period) throw new Error('A period needs a number of tasks.');
@@ -64,9 +64,9 @@ function Limit({ queue, limit, per_ms: period }: Api.Queue): JSX.Element {
 }
 
 // Without `isCounted`, a queue may have workers and tasks that were not counted.
-function QueueState({ of, isCounted }: { of: Api.Queue; isCounted: boolean }): JSX.Element {
-  const versions = [...new Set(Object.values(of.missing_versions ?? {}))];
-  if (of.limit === 0) return <State name="paused" />;
+function QueueState({ queue, isCounted }: { queue: Api.Queue; isCounted: boolean }): JSX.Element {
+  const versions = [...new Set(Object.values(queue.missing_versions ?? {}))];
+  if (queue.limit === 0) return <State name="paused" />;
   if (versions.length > 0)
     return (
       <>
@@ -76,10 +76,10 @@ function QueueState({ of, isCounted }: { of: Api.Queue; isCounted: boolean }): J
         </small>
       </>
     );
-  if (of.workers === 0)
-    return <State name={isCounted ? 'no worker' : 'no worker seen'} tone={of.waiting ? 'bad' : 'quiet'} />;
+  if (queue.workers === 0)
+    return <State name={isCounted ? 'no worker' : 'no worker seen'} tone={queue.waiting ? 'bad' : 'quiet'} />;
   // At a router, the workers may all be in another region than the tasks.
-  if (of.stranded.length > 0) return <State name="stranded sessions" tone="bad" />;
+  if (queue.stranded.length > 0) return <State name="stranded sessions" tone="bad" />;
   return <State name="served" tone={isCounted ? 'good' : 'quiet'} />;
 }
 
@@ -95,17 +95,17 @@ function Workers({ workers }: { workers: Api.Worker[] }): JSX.Element {
     <Table
       rows={workers}
       // Workers choose their names, so several may have the same.
-      keyOf={(of) => String(workers.indexOf(of))}
+      keyOf={(worker) => String(workers.indexOf(worker))}
       empty={
         <>
           No workers. Start one with <code>orchestra run-worker --queue NAME -- COMMAND</code>.
         </>
       }
       columns={[
-        ['Worker', (of) => of.name, 'text'],
-        workers.some((of) => of.version) && ['Version', (of) => of.version, 'text'],
+        ['Worker', (worker) => worker.name, 'text'],
+        workers.some((worker) => worker.version) && ['Version', (worker) => worker.version, 'text'],
         regionColumn(workers),
-        ['Queues', (of) => of.queues.join(', '), 'text'],
+        ['Queues', (worker) => worker.queues.join(', '), 'text'],
         [
           'Busy',
           ({ busy, capacity }) => (
@@ -114,8 +114,8 @@ function Workers({ workers }: { workers: Api.Worker[] }): JSX.Element {
             </span>
           ),
         ],
-        ['Last seen', (of) => `${ms(of.silent_ms)} ago`, 'number'],
-        may('cluster.read') && ['Node', (of) => name(of.node, of.region)],
+        ['Last seen', (worker) => `${ms(worker.silent_ms)} ago`, 'number'],
+        may('cluster.read') && ['Node', (worker) => name(worker.node, worker.region)],
       ]}
     />
   );
@@ -145,7 +145,7 @@ export function Queues({ query }: PageProps): JSX.Element {
                 }
                 columns={[
                   ['Queue', ({ queue }) => <strong>{queue}</strong>, 'text'],
-                  ['State', (of) => <QueueState of={of} isCounted={isWhole(queueList)} />, 'text'],
+                  ['State', (queue) => <QueueState queue={queue} isCounted={isWhole(queueList)} />, 'text'],
                   ['Waiting', (of) => count(of.waiting), 'number'],
                   ['Running', (of) => count(of.running), 'number'],
                   ['Workers', (of) => count(of.workers), 'number'],
@@ -157,14 +157,14 @@ export function Queues({ query }: PageProps): JSX.Element {
                   ],
                   [
                     'Actions',
-                    (of) => (
+                    (queue) => (
                       <div class="row">
                         {may('sessions.read') && (
-                          <a class="button" href={changed({ queue: of.queue })}>
+                          <a class="button" href={changed({ queue: queue.queue })}>
                             Dead letters
                           </a>
                         )}
-                        {may('queues.write') && <Limit {...of} />}
+                        {may('queues.write') && <Limit {...queue} />}
                       </div>
                     ),
                     'actions',

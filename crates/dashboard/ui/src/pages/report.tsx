@@ -8,18 +8,17 @@ import { Field, Search } from '../components/forms';
 import { Head, Panel } from '../components/layout';
 import { Await } from '../components/loaded';
 import {
-  Budget,
   ByRegion,
+  budgetColumn,
   Gaps,
   getReport,
-  hasBudget,
   Outages,
   objectiveKey,
   promise,
-  Reached,
   regionName,
+  stateColumn,
   Takeovers,
-  Verdict,
+  valueColumn,
 } from '../components/objectives';
 import { amount, CostTotals, isPartial, measure, monthName } from '../components/series';
 import { AllTenants, Statement } from '../components/statement';
@@ -43,7 +42,7 @@ function lastMonths(at: string, length: number): string[] {
   return Array.from({ length }, (_, back) => first(back).toJSON().slice(0, 7));
 }
 
-// It loads by itself, so that another month can be chosen when one is refused.
+// The form loads apart from the report, so that another month can be chosen when the report of one is refused.
 function Choice({ query }: { query: URLSearchParams }): JSX.Element {
   const read = (signal: AbortSignal) =>
     Promise.all([
@@ -56,7 +55,7 @@ function Choice({ query }: { query: URLSearchParams }): JSX.Element {
     <Await loaded={loaded}>
       {([{ at, records_since: since }, tenants]) => {
         const months = lastMonths(at, MONTHS_KEPT).filter((month) => month >= (since ?? '').slice(0, 7));
-        const names = tenants && [...new Set(['', ...tenants.map((of) => of.tenant), tenant])];
+        const names = tenants && [...new Set(['', ...tenants.map(({ tenant: name }) => name), tenant])];
         return (
           <Search query={query} submit="Show">
             <Field
@@ -79,15 +78,16 @@ type MonthProps = { report: Api.ServiceLevels; month: string; tenant: string | n
 
 function Objectives({ report, month, tenant }: MonthProps): JSX.Element {
   const isShort = isPartial(report);
-  const name = (of: Api.Objective) => (
+  const name = (objective: Api.Objective) => (
     <>
-      <a href={objectiveLink(of.name, { window: month, tenant, region: regionName(report, of.region) })}>
-        <strong>{of.name}</strong>
+      <a href={objectiveLink(objective.name, { window: month, tenant, region: regionName(report, objective.region) })}>
+        <strong>{objective.name}</strong>
       </a>
-      <small>{promise(report, of)}</small>
+      <small>{promise(report, objective)}</small>
     </>
   );
-  const ifMeasured = (of: Api.Objective, n: number) => (of.n + of.failed > 0 ? amount(report, of.indicator, n) : null);
+  const ifMeasured = (objective: Api.Objective, n: number) =>
+    objective.n + objective.failed > 0 ? amount(report, objective.indicator, n) : null;
   return (
     <Table
       rows={report.objectives}
@@ -95,12 +95,12 @@ function Objectives({ report, month, tenant }: MonthProps): JSX.Element {
       empty="No objective applies to this tenant."
       columns={[
         ['Objective', name, 'text'],
-        ['State', (of) => <Verdict of={of} isShort={isShort} />],
-        ['Reached', (of) => (of.value === null ? null : <Reached of={of} isShort={isShort} />), 'number'],
-        ['Measured', (of) => ifMeasured(of, of.n), 'number'],
-        ['Failed', (of) => ifMeasured(of, of.failed), 'number'],
-        ['Within target', (of) => measure({ unit: 'share' }, of.compliance), 'number'],
-        ['Budget left', (of) => (hasBudget(of) ? <Budget left={of.budget_left} isShort={isShort} /> : null)],
+        stateColumn(isShort),
+        valueColumn('Reached', isShort),
+        ['Measured', (objective) => ifMeasured(objective, objective.n), 'number'],
+        ['Failed', (objective) => ifMeasured(objective, objective.failed), 'number'],
+        ['Within target', (objective) => measure({ unit: 'share' }, objective.compliance), 'number'],
+        budgetColumn(isShort),
       ]}
     />
   );
@@ -111,7 +111,7 @@ function Month({ report, month, tenant }: MonthProps): JSX.Element {
   const csv = (route: string) => withQuery(route, { window: month, tenant, format: 'csv' });
   return (
     <>
-      <Gaps report={{ ...report, maintenance: report.maintenance.filter((of) => of.in_period) }} />
+      <Gaps report={{ ...report, maintenance: report.maintenance.filter((period) => period.in_period) }} />
       {report.cost && (
         <CostTotals cost={report.cost} isShort={isPartial(report)} href={link('/cost', { window: month, tenant })}>
           of {customer ?? 'all tenants'}

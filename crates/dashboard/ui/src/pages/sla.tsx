@@ -7,17 +7,16 @@ import { AlertPanels } from '../components/alerts';
 import { Head, Panel } from '../components/layout';
 import { Await } from '../components/loaded';
 import {
-  Budget,
   ByRegion,
+  budgetColumn,
   Gaps,
   getReport,
-  hasBudget,
   indicatorName,
   objectiveKey,
   promise,
-  Reached,
   regionName,
-  Verdict,
+  stateColumn,
+  valueColumn,
 } from '../components/objectives';
 import { amount, isPartial, Windows, windowName } from '../components/series';
 import { Table } from '../components/table';
@@ -30,13 +29,13 @@ import { useNodeNames } from '../nodes';
 function Objectives({ report, window }: { report: Api.ServiceLevels; window: string }): JSX.Element {
   const isShort = isPartial(report);
   const rank = ({ state, n }: Api.Objective) => (state === 'breached' ? 0 : state === 'met' ? 1 : n > 0 ? 2 : 3);
-  const name = (of: Api.Objective) => (
+  const name = (objective: Api.Objective) => (
     <>
-      <a href={objectiveLink(of.name, { window, region: regionName(report, of.region) })}>
-        <strong>{of.name}</strong>
+      <a href={objectiveLink(objective.name, { window, region: regionName(report, objective.region) })}>
+        <strong>{objective.name}</strong>
       </a>
       <small>
-        {promise(report, of)}, {windowName(of.window)}
+        {promise(report, objective)}, {windowName(objective.window)}
       </small>
     </>
   );
@@ -47,20 +46,24 @@ function Objectives({ report, window }: { report: Api.ServiceLevels; window: str
       empty="No objective applies to this tenant."
       columns={[
         ['Objective', name, 'text'],
-        ['State', (of) => <Verdict of={of} isShort={isShort} />],
-        ['Value', (of) => (of.value === null ? null : <Reached of={of} isShort={isShort} />), 'number'],
+        stateColumn(isShort),
+        valueColumn('Value', isShort),
         ['P50', (of) => ms(of.p50), 'number'],
         ['P95', (of) => ms(of.p95), 'number'],
         ['P99', (of) => ms(of.p99), 'number'],
-        ['Measured', (of) => (of.n > 0 ? amount(report, of.indicator, of.n) : null), 'number'],
-        ['Budget left', (of) => (hasBudget(of) ? <Budget left={of.budget_left} isShort={isShort} /> : null)],
+        [
+          'Measured',
+          (objective) => (objective.n > 0 ? amount(report, objective.indicator, objective.n) : null),
+          'number',
+        ],
+        budgetColumn(isShort),
       ]}
     />
   );
 }
 
 function Measurements({ report }: { report: Api.ServiceLevels }): JSX.Element {
-  const rows = report.series.map((of) => ({ ...of, place: regionName(report, of.region) }));
+  const rows = report.series.map((series) => ({ ...series, place: regionName(report, series.region) }));
   const nodes = useNodeNames(rows.map(({ place }) => place));
   type Row = (typeof rows)[number];
   const name = ({ indicator, tenant, workflow, role, provider, node, place: region }: Row) => {
@@ -78,16 +81,18 @@ function Measurements({ report }: { report: Api.ServiceLevels }): JSX.Element {
       <summary>All measurements in {windowName(report.series_window)}</summary>
       <Table
         rows={rows}
-        keyOf={(of) => JSON.stringify([of.indicator, of.region, of.tenant, of.workflow, of.role, of.provider, of.node])}
+        keyOf={(row) =>
+          JSON.stringify([row.indicator, row.region, row.tenant, row.workflow, row.role, row.provider, row.node])
+        }
         empty="Nothing was measured."
         columns={[
           ['Indicator', name, 'text'],
-          ['Succeeded', (of) => amount(report, of.indicator, of.n), 'number'],
-          ['Failed', (of) => amount(report, of.indicator, of.failed), 'number'],
-          ['P50', (of) => ms(of.p50), 'number'],
-          ['P95', (of) => ms(of.p95), 'number'],
-          ['P99', (of) => ms(of.p99), 'number'],
-          ['Mean', (of) => ms(of.mean), 'number'],
+          ['Succeeded', (row) => amount(report, row.indicator, row.n), 'number'],
+          ['Failed', (row) => amount(report, row.indicator, row.failed), 'number'],
+          ['P50', (row) => ms(row.p50), 'number'],
+          ['P95', (row) => ms(row.p95), 'number'],
+          ['P99', (row) => ms(row.p99), 'number'],
+          ['Mean', (row) => ms(row.mean), 'number'],
         ]}
       />
     </details>

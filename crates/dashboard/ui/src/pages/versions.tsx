@@ -25,20 +25,20 @@ type Fleet = {
 };
 
 const getVersions = (signal?: AbortSignal) => get<Api.VersionList>('/v1/versions', signal);
-const isNeeded = (of: Version) => of.is_newest || of.sessions > 0 || of.has_more;
-const isStranded = (of: Version) => of.sessions > 0 && of.workers === 0;
-const pinned = (of: Version) =>
-  of.has_more ? `more than ${count(of.sessions)} sessions` : plural(of.sessions, 'session');
+const isNeeded = (version: Version) => version.is_newest || version.sessions > 0 || version.has_more;
+const isStranded = (version: Version) => version.sessions > 0 && version.workers === 0;
+const pinned = (version: Version) =>
+  version.has_more ? `more than ${count(version.sessions)} sessions` : plural(version.sessions, 'session');
 const workersOf = ({ queue, version }: Version, { workers }: Fleet) =>
   workers.filter((worker) => worker.version === version && worker.queues.includes(queue));
 
-function standing(of: Version, fleet: Fleet): [state: string, tone: Tone, note?: string] {
-  if (of.is_newest) return ['gets new sessions', fleet.isCertain ? 'good' : 'quiet'];
-  if (isStranded(of)) return fleet.isCertain ? ['stranded', 'bad'] : ['no worker seen', 'wait'];
-  if (isNeeded(of)) return ['still needed', 'wait', 'by its sessions'];
+function standing(version: Version, fleet: Fleet): [state: string, tone: Tone, note?: string] {
+  if (version.is_newest) return ['gets new sessions', fleet.isCertain ? 'good' : 'quiet'];
+  if (isStranded(version)) return fleet.isCertain ? ['stranded', 'bad'] : ['no worker seen', 'wait'];
+  if (isNeeded(version)) return ['still needed', 'wait', 'by its sessions'];
   // A worker that serves several queues has to stay as long as one of them needs it.
-  const served = new Set(workersOf(of, fleet).flatMap(({ queues }) => queues));
-  const others = fleet.versions.filter((other) => other.version === of.version && served.has(other.queue));
+  const served = new Set(workersOf(version, fleet).flatMap(({ queues }) => queues));
+  const others = fleet.versions.filter((other) => other.version === version.version && served.has(other.queue));
   const needing = others.filter(isNeeded).map(({ queue }) => queue);
   if (needing.length > 0) return ['still needed', 'wait', `its workers also serve ${needing.join(', ')}`];
   return fleet.isCertain ? ['can be shut down', 'quiet'] : ['unknown', 'quiet', 'it may have sessions'];
@@ -52,7 +52,7 @@ async function moveAll({ queue, version }: Version, to: string): Promise<string>
   const [tried, failures] = [new Set<string>(), new Map<string, string>()];
   for (;;) {
     const { versions, missing_regions: missing } = await getVersions();
-    const left = versions.find((of) => of.queue === queue && of.version === version);
+    const left = versions.find((other) => other.queue === queue && other.version === version);
     const done = moved(plural(tried.size - failures.size, 'session'), to);
     if (left?.is_newest) throw new Error(`${done} Version ${version} now gets new sessions: stop its workers first.`);
     const ids = left?.session_ids.filter((id) => !tried.has(id)) ?? [];
@@ -64,23 +64,23 @@ async function moveAll({ queue, version }: Version, to: string): Promise<string>
 }
 
 // Moves one session, or without `session` all of a version.
-function Move({ of, fleet, session }: { of: Version; fleet: Fleet; session?: string }): JSX.Element {
+function Move({ version, fleet, session }: { version: Version; fleet: Fleet; session?: string }): JSX.Element {
   const options = fleet.versions
-    .filter((other) => other.queue === of.queue && other !== of && other.workers > 0)
+    .filter((other) => other.queue === version.queue && other !== version && other.workers > 0)
     .sort((a, b) => Number(b.is_newest) - Number(a.is_newest))
-    .map(({ version, is_newest: isNewest }): [string, string] => [version, isNewest ? `${version} (newest)` : version]);
+    .map(({ version: name, is_newest: isNewest }): [string, string] => [name, isNewest ? `${name} (newest)` : name]);
   const submit = ({ to = '' }: Entries) =>
-    session ? move(session, of.queue, to).then(() => moved(session, to)) : moveAll(of, to);
+    session ? move(session, version.queue, to).then(() => moved(session, to)) : moveAll(version, to);
   return (
     <Ask
       label={session ? 'Move' : 'Move all'}
-      title={`Move ${session ?? pinned(of)} from version ${of.version}`}
+      title={`Move ${session ?? pinned(version)} from version ${version.version}`}
       submit="Move"
       onSubmit={submit}
     >
       <p>
-        Further tasks in the queue <strong>{of.queue}</strong> then run with other code. A task that is running stays
-        with its worker until it waits.
+        Further tasks in the queue <strong>{version.queue}</strong> then run with other code. A task that is running
+        stays with its worker until it waits.
       </p>
       <Field
         label="To version"
@@ -92,29 +92,29 @@ function Move({ of, fleet, session }: { of: Version; fleet: Fleet; session?: str
   );
 }
 
-function Pinned({ of, fleet }: { of: Version; fleet: Fleet }): JSX.Element {
-  if (of.session_ids.length === 0) return <>{fleet.isCertain && !of.has_more ? 'none' : 'none seen'}</>;
-  const isPart = of.has_more || of.session_ids.length < of.sessions;
+function Pinned({ version, fleet }: { version: Version; fleet: Fleet }): JSX.Element {
+  if (version.session_ids.length === 0) return <>{fleet.isCertain && !version.has_more ? 'none' : 'none seen'}</>;
+  const isPart = version.has_more || version.session_ids.length < version.sessions;
   return (
     <details class="fold">
-      <summary>{pinned(of)}</summary>
+      <summary>{pinned(version)}</summary>
       <ul class="pinned">
-        {of.session_ids.toSorted().map((id) => (
+        {version.session_ids.toSorted().map((id) => (
           <li key={id} class="row">
             <span class="id">{may('sessions.read') ? <a href={sessionLink(id)}>{id}</a> : id}</span>
-            {may('queues.write') && <Move of={of} fleet={fleet} session={id} />}
+            {may('queues.write') && <Move version={version} fleet={fleet} session={id} />}
           </li>
         ))}
       </ul>
-      {isPart && <small>Only {count(of.session_ids.length)} of them are listed.</small>}
+      {isPart && <small>Only {count(version.session_ids.length)} of them are listed.</small>}
     </details>
   );
 }
 
 function Queue({ queue, fleet }: { queue: string; fleet: Fleet }): JSX.Element {
-  const versions = fleet.versions.filter((of) => of.queue === queue);
-  const state = (of: Version) => {
-    const [name, tone, note] = standing(of, fleet);
+  const versions = fleet.versions.filter((version) => version.queue === queue);
+  const state = (version: Version) => {
+    const [name, tone, note] = standing(version, fleet);
     return (
       <>
         <State name={name} tone={tone} />
@@ -122,39 +122,39 @@ function Queue({ queue, fleet }: { queue: string; fleet: Fleet }): JSX.Element {
       </>
     );
   };
-  const workers = (of: Version) => {
-    const names = [...new Set(workersOf(of, fleet).map(({ name }) => name))];
+  const workers = (version: Version) => {
+    const names = [...new Set(workersOf(version, fleet).map(({ name }) => name))];
     return (
       <>
-        {count(of.workers)}
+        {count(version.workers)}
         <small>{[...names.slice(0, WORKERS_NAMED), ...(names.length > WORKERS_NAMED ? ['…'] : [])].join(', ')}</small>
       </>
     );
   };
   // The newest version would get new sessions as fast as they are moved.
-  const moveButton = (of: Version) =>
-    of.sessions > 0 &&
-    !of.is_newest && (
+  const moveButton = (version: Version) =>
+    version.sessions > 0 &&
+    !version.is_newest && (
       <div class="row">
-        <Move of={of} fleet={fleet} />
+        <Move version={version} fleet={fleet} />
       </div>
     );
   return (
     <Panel title={`Queue ${queue}`}>
-      {versions.filter(isStranded).map((of) => (
-        <Notice key={of.version} tone={fleet.isCertain ? 'bad' : 'wait'}>
-          Version {of.version} has {pinned(of)}, but no worker{fleet.isCertain || ' that could be seen'}. Start one, or
-          move the sessions.
+      {versions.filter(isStranded).map((version) => (
+        <Notice key={version.version} tone={fleet.isCertain ? 'bad' : 'wait'}>
+          Version {version.version} has {pinned(version)}, but no worker{fleet.isCertain || ' that could be seen'}.
+          Start one, or move the sessions.
         </Notice>
       ))}
       <Table
         rows={versions.sort((a, b) => Number(b.is_newest) - Number(a.is_newest))}
         keyOf={({ version }) => version}
         columns={[
-          ['Version', (of) => <strong>{of.version}</strong>, 'text'],
+          ['Version', ({ version }) => <strong>{version}</strong>, 'text'],
           ['State', state],
           ['Workers', workers],
-          ['Unfinished sessions', (of) => <Pinned of={of} fleet={fleet} />, 'text'],
+          ['Unfinished sessions', (version) => <Pinned version={version} fleet={fleet} />, 'text'],
           may('queues.write') && ['Actions', moveButton, 'actions'],
         ]}
       />

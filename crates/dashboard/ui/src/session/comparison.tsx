@@ -15,14 +15,14 @@ import { Findings, scoreText } from './review';
 import { findSession, hasEnded, type SessionStore } from './store';
 import { Failed, Fold, Labelled } from './turns';
 
-// Each session takes a request of its own.
+// Comparisons refresh rarely, because each session in them takes a request of its own.
 export const COMPARISON_REFRESH_MS = 10_000;
 
 // The original is null if it has been removed.
 export type Pair = { original: Api.Session | null; trial: Api.Session };
 export type Verdict = 'same' | 'changed' | 'not compared' | 'under way';
 
-// Without waits for people, where the node knows them.
+// How long a session took, less its waits for people if the node reports them.
 export const workingMs = ({ working_ms: working, created_at: from, ended_at: until }: Api.Session): number =>
   Number(working ?? took(from, until));
 export const tokensOf = ({ usage }: Api.Session): number => usage.tokens_in + usage.tokens_out;
@@ -75,9 +75,10 @@ function Side({ session, original, scores, namesEvaluation }: SideProps): JSX.El
   const title = verdict ? 'Trial' : 'Original';
   const evaluation = namesEvaluation && labels[TRIAL_LABEL] !== id && labels[TRIAL_LABEL];
   const findings = (verdict && session.trial?.findings) || [];
-  const figure = (of: (session: Api.Session) => number, show: (value: number) => string) => (
+  const figure = (figureOf: (session: Api.Session) => number, show: (value: number) => string) => (
     <>
-      {show(of(session))} {original && hasEnded(session) && <small>{change(of(original), of(session))}</small>}
+      {show(figureOf(session))}{' '}
+      {original && hasEnded(session) && <small>{change(figureOf(original), figureOf(session))}</small>}
     </>
   );
   return (

@@ -28,9 +28,9 @@ export function Findings({ findings }: { findings: Api.TrialFinding[] }): JSX.El
       keyOf={({ place }) => String(place)}
       empty="Every call has had its recorded result."
       columns={[
-        ['Finding', (of) => FINDINGS[of.kind] ?? of.kind, 'text'],
-        ['Call', (of) => of.name, 'text'],
-        ['Input', (of) => of.input, 'text'],
+        ['Finding', (finding) => FINDINGS[finding.kind] ?? finding.kind, 'text'],
+        ['Call', (finding) => finding.name, 'text'],
+        ['Input', (finding) => finding.input, 'text'],
       ]}
     />
   );
