@@ -224,5 +224,6 @@ scenario('of ten regions, those that have never answered are not shown as up', a
   const page = await open(router, '/regions');
   await shows(place(page, 'eu'), /up.*owns eu$/);
   for (const name of names) await shows(place(page, name), /no answer$/);
+  await heading(page, 'No answer from 9 regions. The sessions of 9 regions take no requests').waitFor();
   await sound(page, 'regions-ten');
 });

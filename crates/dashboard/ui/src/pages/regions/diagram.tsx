@@ -11,6 +11,8 @@ import type { Verdict } from './world';
 // How wide a lane has to be, and what the titles of the rows need beside the lanes instead of above them.
 const LANE_MIN_PX = 96;
 const TITLES_PX = 200;
+// What each letter of its name needs, with a share of the margins.
+const LETTER_PX = 9;
 // With more rows, the heads of the lanes scroll away, so each box names its place.
 const ROWS_IN_SIGHT = 5;
 
@@ -97,7 +99,8 @@ export function Diagram({ lanes, rows }: { lanes: Lane[]; rows: Row[] }): JSX.El
     measure();
     return () => observer.disconnect();
   }, []);
-  const spare = width - lanes.length * LANE_MIN_PX;
+  const laneWidth = Math.max(LANE_MIN_PX, ...lanes.map(({ name }) => name.length * LETTER_PX));
+  const spare = width - lanes.length * laneWidth;
   const layout = spare >= TITLES_PX ? 'lanes roomy' : spare >= 0 ? 'lanes' : '';
   return (
     <div

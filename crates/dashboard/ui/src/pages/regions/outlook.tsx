@@ -40,12 +40,16 @@ export function Health({ verdict: { text, tone }, problems, aside }: HealthProps
   );
 }
 
+const briefly = (names: string[]) => (names.length > 3 ? `${names.length} regions` : both(names));
+
 // It is bad exactly when `orchestra regions status` fails.
 function verdictOf(world: World): Verdict {
   const stopped = world.regions.filter(({ acting }) => acting === 0).map(({ name }) => name);
   const silent = placesOf(world).filter((place) => !copiesIn(world, place).some(answers));
-  const cause = silent.length ? `No answer from ${both(silent)}. ` : '';
-  const trouble = stopped.length ? `The sessions of ${both(stopped)} take no requests` : 'Not ready for a further loss';
+  const cause = silent.length ? `No answer from ${briefly(silent)}. ` : '';
+  const trouble = stopped.length
+    ? `The sessions of ${briefly(stopped)} take no requests`
+    : 'Not ready for a further loss';
   if (stopped.length || world.problems.length) return { tone: 'bad', text: cause + trouble };
   const tones = placesOf(world).flatMap((place) => forecast(world, place)?.map(({ tone }) => tone) ?? 'quiet');
   if (tones.includes('bad')) return { tone: 'wait', text: 'All standbys follow, but a loss would have a cost' };
