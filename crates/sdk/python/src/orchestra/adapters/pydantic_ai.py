@@ -82,8 +82,8 @@ class OrchestraDurability(durable_exec.BaseDurabilityCapability[AgentDepsT]):
         # Their tools would run again in every run of the handler.
         unsupported_runtime_toolset_kinds=frozenset({"function", "mcp", "dynamic"}),
         control_flow_error_types=(Suspended,),
+        keeps_tasks_across_waits=False,
         _records_unit_failures=True,
-        _suspends_by_ending_run=True,
     )
     _records_wrapper_toolset_leaves = True
 
