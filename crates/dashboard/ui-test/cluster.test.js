@@ -123,7 +123,7 @@ scenario('a router outlasts its own region, and checks tokens without it', async
   const http = `127.0.0.1:${await freePort()}`;
   const config = `region = "eu"\nlisten = "${http}"\n${region('eu', 1, eu)}${region('us', 2, us)}`;
   const { base } = await serveNamed(place, 'router', config, http, 'router');
-  const acting = async () => (await admin(base)('GET', '/v1/regions')).regions.filter((of) => of.acting).length;
+  const acting = async () => (await admin(base)('GET', '/v1/regions')).regions.filter((region) => region.acting).length;
   await until('both regions', async () => (await acting()) === 2);
   await eu.kill();
   await until('the outage', async () => (await acting()) === 1);

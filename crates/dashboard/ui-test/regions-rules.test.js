@@ -42,7 +42,7 @@ const worldOf = (region, more = {}) => ({
   ...more,
 });
 
-const drained = (of) => ({ ...of, drained: true });
+const drained = (copy) => ({ ...copy, drained: true });
 const gone = (location) => copy(location, 'unreachable');
 
 // biome-ignore format: it is a table.

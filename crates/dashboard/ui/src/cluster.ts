@@ -102,9 +102,10 @@ export function reasonOf({ shard, from, to }: Api.ReplicaMove, { nodes, shards }
   if (!target) return 'It has too many replicas';
   if (source.state === 'down') return `${source.name} does not respond`;
   const others = shards.find(({ number }) => number === shard)?.replicas ?? [];
-  const votersBeside = (of: Node) =>
-    others.filter(({ node, role }) => role !== 'learner' && node !== source && node !== of && node.zone === of.zone)
-      .length;
+  const votersBeside = (voter: Node) =>
+    others.filter(
+      ({ node, role }) => role !== 'learner' && node !== source && node !== voter && node.zone === voter.zone,
+    ).length;
   return source.zone && votersBeside(target) < votersBeside(source) ? 'To separate zones' : 'To even out the nodes';
 }
 

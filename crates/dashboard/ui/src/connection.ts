@@ -21,11 +21,7 @@ export type Connection = {
 };
 
 export function useConnection(): Connection {
-  const { data: caller, error: latest, readAt } = useLoad([KEY], identify, { everyMs: POLL_MS });
-  // Until there is data, each new attempt forgets the error, which would remove the form for a token.
-  const kept = useRef<Error | undefined>(undefined);
-  if (latest || caller) kept.current = latest;
-  const error = kept.current;
+  const { data: caller, error, readAt } = useLoad([KEY], identify, { everyMs: POLL_MS });
   const denial = isDenial(error) ? error : undefined;
   // A node that refuses because of a rate limit is there.
   const isOut = error && !denial && !(caller && hasStatus(error, 429));

@@ -2,6 +2,7 @@
 // action, and every few seconds anyway.
 
 import { QueryClient, type QueryFilters, type QueryKey, useQuery } from '@tanstack/preact-query';
+import { useRef } from 'preact/hooks';
 import { isRefusal, may, messages, pause } from './api';
 
 const REFRESH_MS = 5000;
@@ -49,14 +50,17 @@ export function useLoad<T>(
   { everyMs, once = false }: Options = {},
 ): Loaded<T> {
   const interval = everyMs ?? REFRESH_MS;
-  const { data, error, dataUpdatedAt, isStale } = useQuery({
+  const { data, error, dataUpdatedAt, errorUpdateCount, isStale } = useQuery({
     queryKey: key,
     queryFn: ({ signal }) => load(signal),
     staleTime: once ? 'static' : interval + OVERDUE_MS,
     refetchInterval: ({ state }) => (!once || (state.error && !isRefusal(state.error)) ? interval : false),
     meta: { isTimed: everyMs !== undefined },
   });
-  if (data === undefined) return { error: error ?? undefined };
+  // Until there is data, each new attempt clears the error, although it may hang as the last one did.
+  const lastError = useRef<Error>(undefined);
+  lastError.current = error ?? (errorUpdateCount > 0 ? lastError.current : undefined);
+  if (data === undefined) return { error: lastError.current };
   return { data, error: error ?? undefined, readAt: dataUpdatedAt, isStale: isStale || error !== null };
 }
 

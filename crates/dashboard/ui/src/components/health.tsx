@@ -40,7 +40,7 @@ function levelProblems({ health, objectives, regions, nodes_missing }: Api.Servi
   const breached = objectives.filter(
     ({ name, state }) => state === 'breached' && !reasons.some(({ objective }) => objective === name),
   );
-  const silent = (regions ?? [{ region: undefined, nodes_missing }]).filter((of) => of.nodes_missing.length > 0);
+  const silent = (regions ?? [{ region: undefined, nodes_missing }]).filter((part) => part.nodes_missing.length > 0);
   return [
     ...reasons.map((reason) => ({
       text: `${reason.region ? `In ${reason.region}, ` : ''}${plain(reason.message)}`,
@@ -111,7 +111,7 @@ export function Health(): JSX.Element {
   const world = { what: 'regions', right: 'cluster.read', loaded: useRegions() };
   const sources: Source[] = [cluster, levels, alerts, queues, ...(isRouted() ? [world] : [])];
   const [report, rules, pages] = [levels.loaded.data, alerts.loaded.data, queues.loaded.data ?? []];
-  const names = useNodeNames(report?.regions?.flatMap((of) => (of.nodes_missing.length > 0 ? of.region : [])));
+  const names = useNodeNames(report?.regions?.flatMap((part) => (part.nodes_missing.length > 0 ? part.region : [])));
   const missing = missingRegions([report ?? {}, rules ?? {}, ...pages]).join(', ');
   const regions = { href: linkIf('cluster.read', link('/regions')), isSevere: true };
   const found: Problem[] = [

@@ -33,7 +33,7 @@ const isTroubled = ({ node, lags, differs }: Replica) => node.state === 'down' |
 export function ShardMap({ survey: { cluster, nodes, shards } }: Props): JSX.Element {
   const each = cluster.placement?.replicas && `${plural(cluster.placement.replicas, 'replica')} wanted of each shard`;
   const mark = (node: Node, { number, replicas }: Shard) => {
-    const replica = replicas.find((of) => of.node === node);
+    const replica = replicas.find((held) => held.node === node);
     if (!replica) return shards.length <= ALIGNED_SHARDS_MAX && <li key={number} class="replica" aria-hidden="true" />;
     const kind = markOf(replica);
     return (
@@ -81,23 +81,23 @@ export function Moves({ survey }: Props): JSX.Element | null {
     <Panel title="Moves" aside={outlook && <small>{outlook}</small>}>
       <Table
         rows={moves}
-        keyOf={(of) => String(of.shard)}
+        keyOf={(move) => String(move.shard)}
         empty={settled ? 'No replica has to move.' : 'No replica is moving, but the cluster has not settled yet.'}
         columns={[
-          ['Shard', (of) => <strong>Shard {of.shard}</strong>, 'text'],
-          ['From', (of) => list(of.from) || NONE],
-          ['To', (of) => list(of.to) || NONE],
-          ['Why', (of) => reasonOf(of, survey), 'text'],
+          ['Shard', (move) => <strong>Shard {move.shard}</strong>, 'text'],
+          ['From', (move) => list(move.from) || NONE],
+          ['To', (move) => list(move.to) || NONE],
+          ['Why', (move) => reasonOf(move, survey), 'text'],
           [
             'Copied',
-            (of) =>
-              of.bytes === 0 ? null : (
+            (move) =>
+              move.bytes === 0 ? null : (
                 <span class="share">
-                  <Meter share={of.sent_bytes / of.bytes} /> {bytes(of.sent_bytes)} of {bytes(of.bytes)}
+                  <Meter share={move.sent_bytes / move.bytes} /> {bytes(move.sent_bytes)} of {bytes(move.bytes)}
                 </span>
               ),
           ],
-          ['Time left', (of) => timeLeft(of.remaining_seconds), 'number'],
+          ['Time left', (move) => timeLeft(move.remaining_seconds), 'number'],
         ]}
       />
     </Panel>
@@ -143,10 +143,10 @@ export function NextLoss({ survey }: Props): JSX.Element {
       {isKnown && !isStopped ? (
         <Table
           rows={rows}
-          keyOf={(of) => of.lost}
+          keyOf={(loss) => loss.lost}
           columns={[
-            ['If this is lost', (of) => <strong>{of.lost}</strong>, 'text'],
-            ['Effect', (of) => <Effect {...of} />, 'text'],
+            ['If this is lost', (loss) => <strong>{loss.lost}</strong>, 'text'],
+            ['Effect', (loss) => <Effect {...loss} />, 'text'],
           ]}
         />
       ) : (
@@ -157,7 +157,7 @@ export function NextLoss({ survey }: Props): JSX.Element {
 }
 
 function Holders({ replicas }: Shard): JSX.Element {
-  const learners = replicas.filter((of) => of.role === 'learner' && !isTroubled(of));
+  const learners = replicas.filter((replica) => replica.role === 'learner' && !isTroubled(replica));
   const counted = learners.length > LEARNERS_NAMED_MAX ? learners : [];
   return (
     <ul class="holders">
@@ -194,12 +194,12 @@ export function Shards({ survey, query }: Props & { query: URLSearchParams }): J
     <Panel title="Shards" aside={node && <Filter parameter="node">On {node}</Filter>}>
       <Table
         rows={shown}
-        keyOf={(of) => String(of.number)}
+        keyOf={(shard) => String(shard.number)}
         empty={`No shard is on ${node}.`}
         columns={[
-          ['Shard', (of) => <strong>Shard {of.number}</strong>, 'text'],
-          ['State', (of) => <State name={of.state} tone={TONES[of.state]} />],
-          ['Replicas', (of) => <Holders {...of} />, 'text'],
+          ['Shard', (shard) => <strong>Shard {shard.number}</strong>, 'text'],
+          ['State', (shard) => <State name={shard.state} tone={TONES[shard.state]} />],
+          ['Replicas', (shard) => <Holders {...shard} />, 'text'],
           ['Entries behind', lagOf, 'number'],
           ['Size', ({ status }) => (status.bytes ? bytes(status.bytes) : null), 'number'],
           ['Term', ({ status }) => count(status.term), 'number'],

@@ -2,8 +2,9 @@
 
 import type { JSX } from 'preact';
 import { useState } from 'preact/hooks';
-import { get, hasStatus, isRouted, may, withQuery } from '../api';
+import { get, hasStatus, withQuery } from '../api';
 import type * as Api from '../api.generated';
+import { useRegions } from '../cluster';
 import { Act } from '../components/actions';
 import { type Entries, Field, Search } from '../components/forms';
 import { Empty, Facts, Head, Notice, Pager, State, Tabs, Time } from '../components/layout';
@@ -117,9 +118,7 @@ function EntryTable({ entries, empty }: { entries: Api.AuditEntry[]; empty: stri
 
 // Each region has a log of its own.
 function RegionTabs({ current = '' }: { current?: string }): JSX.Element {
-  const loaded = useLoad(['audit-regions'], async (signal) =>
-    may('cluster.read') && (await isRouted()) ? get<{ regions: { name: string }[] }>('/v1/regions', signal) : null,
-  );
+  const loaded = useRegions();
   const names = loaded.data?.regions.map(({ name }): [string, string] => [name, name]);
   if (!names) return <Notice>{loaded.error && `Cannot list the regions: ${loaded.error.message}`}</Notice>;
   return <Tabs compact label="Regions" parameter="region" current={current} options={[['', 'Nearest'], ...names]} />;

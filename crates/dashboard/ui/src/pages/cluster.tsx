@@ -45,7 +45,7 @@ function NodeState({ state, silent_seconds: seconds, joining, leaving }: Node): 
 function Summary({ survey: { cluster, nodes, shards } }: { survey: Survey }): JSX.Element {
   const [up, down] = ['up', 'down'].map((state) => nodes.filter((node) => node.state === state).length);
   const [stopped = 0, unknown] = ['no quorum', 'unknown'].map(
-    (state) => shards.filter((of) => of.state === state).length,
+    (state) => shards.filter((shard) => shard.state === state).length,
   );
   const zones = new Set(nodes.flatMap(({ zone }) => zone || [])).size;
   const { placement } = cluster;
@@ -110,21 +110,21 @@ function Nodes({ survey: { cluster, nodes, shards } }: { survey: Survey }): JSX.
       <Panel title="Providers">
         <Table
           rows={cluster.providers}
-          keyOf={(of) => of.name}
+          keyOf={(provider) => provider.name}
           empty="No provider of models is configured."
           columns={[
             [
               'Provider',
-              (of) => (
+              (provider) => (
                 <>
-                  <strong>{of.name}</strong>{' '}
-                  {of.simulated && of.name !== 'simulated' && <span class="kind">simulated</span>}
+                  <strong>{provider.name}</strong>{' '}
+                  {provider.simulated && provider.name !== 'simulated' && <span class="kind">simulated</span>}
                 </>
               ),
               'text',
             ],
-            ['Calls', (of) => CIRCUITS[of.circuit] ?? <State name={of.circuit} />],
-            ['In flight', (of) => count(of.in_flight), 'number'],
+            ['Calls', (provider) => CIRCUITS[provider.circuit] ?? <State name={provider.circuit} />],
+            ['In flight', (provider) => count(provider.in_flight), 'number'],
           ]}
         />
       </Panel>

@@ -108,7 +108,11 @@ function Use({ quota, used, limit }: Api.QuotaUse): JSX.Element {
       <span>
         {used !== null && <strong>{amount(quota, used)} </strong>}
         <span class="quiet">
-          {limit === null ? '(no limit)' : `${used === null ? 'at most' : 'of'} ${amount(quota, limit)}`}
+          {limit === null
+            ? used === null
+              ? 'no limit, not counted'
+              : '(no limit)'
+            : `${used === null ? 'at most' : 'of'} ${amount(quota, limit)}`}
         </span>
       </span>
       {share !== false && <Meter share={share} tone={share >= 1 ? 'bad' : share >= 0.8 ? 'wait' : 'busy'} />}

@@ -141,7 +141,7 @@ export function Tokens({ query }: PageProps): JSX.Element {
   return (
     <>
       <Head title="Tokens" about="Those in the configuration of the nodes are not listed.">
-        {caller && roles.length > 0 && (
+        {caller && roles.length > 0 && !caller.suspended_at && (
           <Create caller={caller} roles={roles} onCreated={(token) => setCreated((all) => [token, ...all])} />
         )}
       </Head>

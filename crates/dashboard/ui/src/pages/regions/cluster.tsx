@@ -101,18 +101,18 @@ function Shards({ shards }: Api.Standby): JSX.Element {
         rows={shards}
         keyOf={({ shard }) => String(shard)}
         columns={[
-          ['Shard', (of) => of.shard],
-          ['Owned here', (of) => (of.owned ? 'yes' : 'no')],
-          ['Epoch', (of) => of.epoch, 'number'],
-          ['Position', (of) => count(of.position), 'number'],
-          isBehind && ['Entries behind', (of) => (of.problem ? null : count(of.behind)), 'number'],
+          ['Shard', (row) => row.shard],
+          ['Owned here', (row) => (row.owned ? 'yes' : 'no')],
+          ['Epoch', (row) => row.epoch, 'number'],
+          ['Position', (row) => count(row.position), 'number'],
+          isBehind && ['Entries behind', (row) => (row.problem ? null : count(row.behind)), 'number'],
           isBehind && [
             'Data behind',
-            (of) => (of.problem || of.behind_bytes === null ? null : bytes(of.behind_bytes)),
+            (row) => (row.problem || row.behind_bytes === null ? null : bytes(row.behind_bytes)),
             'number',
           ],
-          isBehind && ['Time behind', (of) => ms(of.behind_ms), 'number'],
-          shards.some(({ problem }) => problem) && ['Problem', (of) => of.problem && plain(of.problem), 'text'],
+          isBehind && ['Time behind', (row) => ms(row.behind_ms), 'number'],
+          shards.some(({ problem }) => problem) && ['Problem', (row) => row.problem && plain(row.problem), 'text'],
         ]}
       />
     </Panel>

@@ -41,33 +41,43 @@ function obstacle(world: World, region: Region, standbys: Copy[], survivors: Cop
 function withoutOwner(world: World, region: Region, survivors: Copy[]): Fate {
   const standbys = survivors.filter(follows);
   if (region.clusters === 1)
-    return bad((of) => `${of} have no standby. They stop, and if the disks are gone, only a backup has them.`);
+    return bad(
+      (sessions) => `${sessions} have no standby. They stop, and if the disks are gone, only a backup has them.`,
+    );
   if (standbys.length === 0)
-    return bad((of) => `${of} stop: no standby follows them. Their latest changes may be lost.`);
+    return bad((sessions) => `${sessions} stop: no standby follows them. Their latest changes may be lost.`);
   const names = (copies: Copy[]) => either(copies.map((copy) => nameOf(region, copy)));
   const reason = obstacle(world, region, standbys, survivors);
   if (reason)
-    return bad((of) => `${of} stop until you force ${names(standbys)} to take over, as ${reason}. ${RISK_OF_FORCE}`);
+    return bad(
+      (sessions) => `${sessions} stop until you force ${names(standbys)} to take over, as ${reason}. ${RISK_OF_FORCE}`,
+    );
   if (hasWitness(world, region) === undefined)
-    return { tone: 'quiet', say: (of) => `${of} have a standby. Whether it takes over by itself is unknown.` };
+    return {
+      tone: 'quiet',
+      say: (sessions) => `${sessions} have a standby. Whether it takes over by itself is unknown.`,
+    };
   const able = standbys.filter((copy) => !copy.witness_unreachable);
   const open = able.filter((copy) => !copy.drained);
   const move = `move to ${names(open.length ? open : able)} by themselves, within seconds.`;
   if (region.standby?.degraded || !region.geo_by_default) {
     const cause = region.geo_by_default ? 'they are degraded' : 'their upgrade is not finalized';
-    return bad((of) => `${of} ${move} As ${cause}, what the standby has not received is lost.`);
+    return bad((sessions) => `${sessions} ${move} As ${cause}, what the standby has not received is lost.`);
   }
   if (!region.standby)
-    return { tone: 'quiet', say: (of) => `${of} ${move} Their owner has not said whether changes would be lost.` };
-  return { tone: 'good', say: (of) => `${of} ${move} Nothing acknowledged is lost.` };
+    return {
+      tone: 'quiet',
+      say: (sessions) => `${sessions} ${move} Their owner has not said whether changes would be lost.`,
+    };
+  return { tone: 'good', say: (sessions) => `${sessions} ${move} Nothing acknowledged is lost.` };
 }
 
 function withoutLastStandby(world: World, region: Region): Fate {
   const isProtected = hasWitness(world, region) !== false && region.geo_by_default;
   if (isProtected && (region.clusters ?? 0) > 2 && !region.standby?.degraded)
-    return bad((of) => `${of} lose their last standby, and wait until one is back or you degrade them.`);
+    return bad((sessions) => `${sessions} lose their last standby, and wait until one is back or you degrade them.`);
   const exception = isProtected || region.standby?.degraded ? '' : ', except those that ask for geo durability';
-  return { tone: 'wait', say: (of) => `${of} go on without a standby${exception}.` };
+  return { tone: 'wait', say: (sessions) => `${sessions} go on without a standby${exception}.` };
 }
 
 function fateOf(world: World, region: Region, place: string): Fate | undefined {
@@ -75,18 +85,21 @@ function fateOf(world: World, region: Region, place: string): Fate | undefined {
   const survivors = region.copies.filter((copy) => !lost.includes(copy));
   const owner = ownerOf(region);
   if (region.copies.some(({ state }) => state === 'rival') && lost.length > 0)
-    return bad((of) => `${of} have two owners, and each has changes that no other cluster has.`);
-  if (awaitsWitness(world, region)) return bad((of) => `${of} cannot go on anyway until the witness has a majority.`);
+    return bad((sessions) => `${sessions} have two owners, and each has changes that no other cluster has.`);
+  if (awaitsWitness(world, region))
+    return bad((sessions) => `${sessions} cannot go on anyway until the witness has a majority.`);
   if (world.witness_needs.includes(place) && hasWitness(world, region))
-    return bad((of) => `The witness loses its majority. ${of} stop until it is back, and no standby takes over.`);
+    return bad(
+      (sessions) => `The witness loses its majority. ${sessions} stop until it is back, and no standby takes over.`,
+    );
   if (!owner) {
     if (!lost.some(answers)) return undefined;
     const which = survivors.some(answers) ? 'a copy' : 'the last copy that answers';
-    return bad((of) => `${of} have no owner now, and lose ${which}.`);
+    return bad((sessions) => `${sessions} have no owner now, and lose ${which}.`);
   }
   if (lost.includes(owner)) return withoutOwner(world, region, survivors);
   if (placeOf(region, owner) === null && region.name === place)
-    return { tone: 'quiet', say: (of) => `${of} are owned by a cluster that does not say where it runs.` };
+    return { tone: 'quiet', say: (sessions) => `${sessions} are owned by a cluster that does not say where it runs.` };
   return lost.some(follows) && !survivors.some(follows) ? withoutLastStandby(world, region) : undefined;
 }
 
@@ -104,7 +117,7 @@ export function forecast(world: World, place: string): Verdict[] | undefined {
   const verdicts = [...groups.values()].flatMap((same) =>
     same
       .slice(0, 1)
-      .map(({ tone, say }) => ({ tone, text: say(`The sessions of ${both(same.map((of) => of.name))}`) })),
+      .map(({ tone, say }) => ({ tone, text: say(`The sessions of ${both(same.map((fate) => fate.name))}`) })),
   );
   const order: Tone[] = ['bad', 'quiet', 'wait', 'good'];
   return verdicts.sort((a, b) => order.indexOf(a.tone) - order.indexOf(b.tone));
