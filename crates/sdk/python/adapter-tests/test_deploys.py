@@ -160,7 +160,7 @@ def test_tasks_that_release_0_4_began_go_on(framework, node, client, vendor, tmp
         pytest.skip("release 0.4 has no such adapter")
     export = f"git archive {RELEASE_0_4}:crates/sdk/python/src | tar -x -C {tmp_path}"
     subprocess.run(export, shell=True, check=True, cwd=os.path.join(os.path.dirname(__file__), "../../../.."))
-    environment = {**os.environ, "PYTHONPATH": f"{tmp_path}:{os.environ['PYTHONPATH']}"}
+    environment = {**os.environ, "PYTHONPATH": f"{tmp_path}:{os.environ['PACKAGES_0_4']}:{os.environ['PYTHONPATH']}"}
     queues = [kit.new_name() for _ in range(3)]
     # The ids of the vendor's calls follow from the length of the prompt.
     same, lenient, unasking = sessions = [

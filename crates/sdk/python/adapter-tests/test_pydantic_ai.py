@@ -1,6 +1,9 @@
 """Pydantic AI's own suite for durable engines, and what only this adapter has."""
 
 import asyncio
+import re
+from dataclasses import replace
+from types import SimpleNamespace
 
 import kit
 import pytest
@@ -64,6 +67,15 @@ class TestConformance(DurableEngineSuite):
     @pytest.fixture
     def engine(self, serving_engine):
         return serving_engine
+
+    async def test_traced_run_records_the_same_units(self, engine):
+        """This compares two sessions, whose parts differ in the random keys of tools and the ids of asyncio tasks."""
+
+        async def run(agent, prompt):
+            done = await engine.run(agent, prompt)
+            return replace(done, units=[re.sub(r":[0-9a-f]{10}$|#@[0-9a-f]{20}$", "", name) for name in done.units])
+
+        await super().test_traced_run_records_the_same_units(SimpleNamespace(durability=engine.durability, run=run))
 
 
 def test_a_fallback_is_taken_again_without_a_call_of_the_failed_model(node, client, vendor):
