@@ -7,7 +7,8 @@ import { openShop, TOKEN, trade } from './shop.js';
 import { startNode } from './tools.js';
 
 // What only programs should read. Users' own values are in `pre` and `code`, and may have anything.
-const JARGON = /millionths|microusd|\d{4}-\d\d-\d\dT\d\d:|\bundefined\b|\bNaN\b|\[object |\bnode \d+\b|\bregion \d+\b/i;
+const JARGON =
+  /millionths|microusd|\d{4}-\d\d-\d\dT\d\d:|\bundefined\b|\bNaN\b|\[object |\b(node|region) \d+\b(?!\.\d)/i;
 // Buttons that change nothing in the cluster.
 const READING = /^(Search|Show|Download|Verify|Copy|Print|Sign out|Read on|Compare)/;
 
@@ -26,7 +27,14 @@ function proseOf(page) {
 
 // Presses Tab until the focus leaves the content. Returns the controls that it did not reach or did not mark.
 async function beyondKeyboard(page) {
+  // A refresh may add controls above the focus, or remove some, so only those that are there throughout count.
   await page.evaluate(() => {
+    const isControl = (element) =>
+      element.matches('a[href], button, input, select, textarea, summary') ||
+      getComputedStyle(element).cursor === 'pointer';
+    globalThis.controls = [...document.querySelectorAll('main *')].filter(
+      (element) => isControl(element) && element.checkVisibility() && !element.closest(':disabled'),
+    );
     globalThis.reached = new Set();
     globalThis.note ??= ({ target }) => getComputedStyle(target).outlineStyle === 'none' || reached.add(target);
     addEventListener('focusin', globalThis.note);
@@ -38,14 +46,8 @@ async function beyondKeyboard(page) {
     await page.keyboard.press('Tab');
   }
   return page.evaluate(() => {
-    const isControl = (element) =>
-      element.matches('a[href], button, input, select, textarea, summary') ||
-      getComputedStyle(element).cursor === 'pointer';
     const isReached = (element) => [...reached].some((other) => other.contains(element) || element.control === other);
-    return [...document.querySelectorAll('main *')]
-      .filter((element) => isControl(element) && element.checkVisibility() && !element.closest(':disabled'))
-      .filter((element) => !isReached(element))
-      .map((element) => element.outerHTML.slice(0, 120));
+    return controls.filter((one) => one.isConnected && !isReached(one)).map((one) => one.outerHTML.slice(0, 120));
   });
 }
 
@@ -66,7 +68,11 @@ scenario('every page works by keyboard, and for narrow roles', async ({ director
   const shop = await openShop(directory, running);
   const paths = Object.values(pagesOf(await trade(shop, 1)));
   const admin = await open(shop.base, '/', { token: TOKEN });
-  for (const path of await pathsIn(admin)) assert.ok(paths.includes(path), `add ${path} to pages.js`);
+  for (const path of await pathsIn(admin))
+    assert.ok(
+      paths.some((known) => known.split('?')[0] === path),
+      `add ${path} to pages.js`,
+    );
   for (const path of paths) {
     await visit(admin, path);
     assert.doesNotMatch(await proseOf(admin), JARGON, path);

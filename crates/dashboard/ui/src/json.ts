@@ -68,7 +68,7 @@ export function isSame(one: unknown, other: unknown): boolean {
   return keys.length === Object.keys(other).length && keys.every(isShared);
 }
 
-// Like `JSON.parse`, but `stringify` and `outline` give every number back as it was written, and every key in its place.
+// Like `JSON.parse`, but `stringify` and `outline` give back every number as it was written, and every key in order.
 export function parse(text: string): unknown {
   // This also refuses what is not JSON, which the search below relies on.
   const plain = JSON.parse(text);

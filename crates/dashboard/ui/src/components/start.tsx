@@ -104,7 +104,8 @@ export function StartForm({ workflow }: { workflow: Workflow }): JSX.Element {
     await checkIsLatest(workflow);
     const { answer, status } = await exchange<Started>('POST', '/v1/sessions', request);
     const { id } = answer;
-    const outcome = `${status === 200 ? `${id} had already started` : `Started ${id}`}${await versionOf(id, workflow)}.`;
+    const done = status === 200 ? `${id} had already started` : `Started ${id}`;
+    const outcome = `${done}${await versionOf(id, workflow)}.`;
     if (may('sessions.read')) go(sessionLink(id));
     else setStarted(id);
     return outcome;

@@ -164,9 +164,11 @@ export function Audit({ query }: PageProps): JSX.Element {
       <Await loaded={loaded}>
         {(page) =>
           page === null ? (
-            <Empty>
-              This cluster keeps no audit log. Add <code>[audit]</code> to the configuration of its nodes.
-            </Empty>
+            <div class="panel">
+              <Empty>
+                This cluster keeps no audit log. Add <code>[audit]</code> to the configuration of its nodes.
+              </Empty>
+            </div>
           ) : (
             <>
               <Notice tone="wait">{page.stale && 'This node may lack the latest entries.'}</Notice>
