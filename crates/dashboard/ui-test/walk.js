@@ -94,7 +94,7 @@ async function followBreach(page, { call, ids }) {
       const slot = points.findIndex(({ at }) => at.startsWith(minute));
       const { width } = await plot.boundingBox();
       await plot.click({ position: { x: (width * (slot + 0.5)) / points.length, y: 40 } });
-      await page.getByRole('link', { name: 'Active since' }).waitFor();
+      await page.getByRole('link', { name: /^Active since/ }).waitFor();
       if (decodeURIComponent(page.url()).includes(`active_since=${minute}`)) return true;
       await page.goBack();
       return false;

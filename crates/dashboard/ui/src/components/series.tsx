@@ -38,8 +38,8 @@ export async function getSeries(parameters: Parameters, signal: AbortSignal, cov
   if (!may('sessions.read') || !isOfSessions(trend.indicator) || measured === 0) return series;
   if (selection.tenant === tenant || !may('tenants.read')) return { ...series, own: trend };
   if (selection.tenant) return { ...series, others: measured };
-  // The objective itself may be unknown to this tenant.
-  const { window, by, points } = parameters;
+  // The objective itself may be unknown to this tenant, so its window has to be named.
+  const [{ by, points }, { window }] = [parameters, trend];
   const limit = points === 'false' ? GROUPS_MAX : 1;
   const own = await getTrend({ ...selection, indicator: trend.indicator, tenant, window, by, points, limit }, signal);
   return { ...series, own, others: Math.max(0, measured - measuredIn(own, own.total)) };
