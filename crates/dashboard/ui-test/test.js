@@ -16,7 +16,7 @@ import { checkFigures } from './figures.js';
 import { checkHandlers } from './handlers.js';
 import { pagesOf } from './pages.js';
 import { openShop, TOKEN, trade } from './shop.js';
-import { chrome, inspect, isLoaded, link, newPage, section, until, visit } from './tools.js';
+import { chrome, inspect, isLoaded, link, newPage, outcomes, section, until, visit } from './tools.js';
 import { operate, walk } from './walk.js';
 
 const FIRST_LOAD_BYTES_MAX = 150 << 10;
@@ -91,6 +91,7 @@ async function checkPages(shop) {
     await checkFirstLoad(page);
     ids.walked = await walk(page, shop);
     await until('the retry to fail', async () => (await call('GET', `/v1/sessions/${ids.failed}`)).error);
+    if (pictures) await until('the outcomes to go', async () => (await outcomes(page).textContent()) === '');
     for (const [name, path] of Object.entries(pagesOf(ids))) {
       await visit(page, path);
       for (const text of await page.getByRole('alert').allTextContents()) problems.push(`${name}: ${text}`);
