@@ -16,6 +16,7 @@ use axum::{
     body::{Body, to_bytes},
     http::{Extensions, HeaderMap, HeaderValue, Request, Uri},
 };
+use machine::Decision;
 use machine::TokenId;
 use service::audit::Audit;
 use tonic::Code;
@@ -29,15 +30,35 @@ const REQUEST_BYTES_MAX: usize = 2 << 10;
 const NAME_BYTES_MAX: usize = 256;
 const ROLES_MAX: usize = 16;
 
-/// In the extensions of a recorded request: where its handler leaves the name of its object.
+/// In the extensions of a recorded request: what only its handler can tell.
 #[derive(Debug, Clone, Default)]
-struct Object(Arc<OnceLock<String>>);
+struct Notes {
+    object: Arc<OnceLock<String>>,
+    request: Arc<OnceLock<String>>,
+}
 
 /// Names the object of a request whose path does not. Does nothing unless the request is recorded.
 pub(crate) fn name(request: &Extensions, object: &str) {
-    if let Some(Object(slot)) = request.get::<Object>() {
-        slot.get_or_init(|| cut(object, NAME_BYTES_MAX));
+    if let Some(notes) = request.get::<Notes>() {
+        notes.object.get_or_init(|| cut(object, NAME_BYTES_MAX));
     }
+}
+
+/// Says what a request asks for, if the log must not have its body. Does nothing unless the request is recorded.
+pub(crate) fn summarize(request: &Extensions, summary: &str) {
+    if let Some(notes) = request.get::<Notes>() {
+        notes.request.get_or_init(|| cut(summary, REQUEST_BYTES_MAX));
+    }
+}
+
+/// The summary of a decision. Its value and its reason belong to the session, and are left out.
+pub(crate) fn decided(decision: &Decision, step: Option<&str>) -> String {
+    let decision = match decision {
+        Decision::Approve => "approve",
+        Decision::Edit(_) => "edit",
+        Decision::Reject { .. } => "reject",
+    };
+    serde_json::json!({"decision": decision, "step": step}).to_string()
 }
 
 /// The protocol of a request.
@@ -57,7 +78,7 @@ pub(crate) struct Trail {
     uri: Uri,
     request_id: Option<HeaderValue>,
     /// Of an admitted request that is recorded however it ends. Most requests never need an entry.
-    begun: Option<(AuditEntry, Object)>,
+    begun: Option<(AuditEntry, Notes)>,
 }
 
 impl Trail {
@@ -109,9 +130,9 @@ impl Trail {
             return Ok(());
         }
         let settings = settings.map(|text| cut(&text, REQUEST_BYTES_MAX));
-        let (entry, object) = (AuditEntry { request: settings, ..self.entry() }, Object::default());
-        request.insert(object.clone());
-        let (entry, _) = self.begun.insert((entry, object));
+        let (entry, notes) = (AuditEntry { request: settings, ..self.entry() }, Notes::default());
+        request.insert(notes.clone());
+        let (entry, _) = self.begun.insert((entry, notes));
         if audited == Audited::Action {
             self.audit.begin(entry, self.operation.is_some_and(Operation::is_essential)).await?;
         }
@@ -141,8 +162,9 @@ impl Trail {
     }
 
     fn take_begun(&mut self) -> Option<AuditEntry> {
-        let (mut entry, Object(named)) = self.begun.take()?;
-        entry.object = entry.object.take().or_else(|| named.get().cloned());
+        let (mut entry, notes) = self.begun.take()?;
+        entry.object = entry.object.take().or_else(|| notes.object.get().cloned());
+        entry.request = entry.request.take().or_else(|| notes.request.get().cloned());
         Some(entry)
     }
 

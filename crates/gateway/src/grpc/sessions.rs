@@ -240,13 +240,14 @@ impl SessionService for Service {
     ) -> Reply<api::ApproveStepResponse> {
         let caller = Arc::clone(self.caller(&request)?);
         let id = self.session(&request, &caller.tenant, &request.get_ref().id)?;
-        let request = request.into_inner();
+        let (_, extensions, request) = request.into_parts();
         check_rest(&request, "value_json", &request.value_json)?;
         let value = optional(request.value_json).map(|text| parse_value("value_json", text)).transpose()?;
         let decision = parse_decision(&request.decision, value, request.reason)?;
         let (step, key) = (optional(request.step), optional(request.idempotency_key));
         let digest = optional(request.digest);
         let target = ApprovalRef { step: step.as_deref(), digest: digest.as_deref() };
+        crate::audit::summarize(&extensions, &crate::audit::decided(&decision, target.step));
         let decision = (rights::decider(&self.gateway, &caller), decision);
         self.gateway.sessions.approvals.approve(&caller.tenant, id, target, decision, key.as_deref()).await?;
         Ok(Response::new(api::ApproveStepResponse {}))

@@ -9,14 +9,14 @@ use api::{
 };
 use axum::{
     extract::{Path, Query, State, rejection::QueryRejection},
-    http::HeaderMap,
+    http::{Extensions, HeaderMap},
     response::Response,
 };
 use edge::parse_with_value;
 use service::approvals::ApprovalRef;
 
 use super::{Body, Caller, Json, Tenant, large::streamed, parse, sessions::idempotency_key};
-use crate::{rights, state::Gateway};
+use crate::{audit, rights, state::Gateway};
 
 pub(super) async fn inbox(
     State(gateway): State<Arc<Gateway>>,
@@ -43,12 +43,14 @@ pub(super) async fn approve(
     Caller(caller): Caller,
     Path(id): Path<String>,
     headers: HeaderMap,
+    extensions: Extensions,
     body: Body,
 ) -> Result<Json<Done>, ApiError> {
     let key = idempotency_key(&headers)?;
     let (body, large) = parse_with_value::<ApproveRequest>(body, "value")?;
     let decision = decision(&body.decision, large.or_else(|| body.value.map(Into::into)), body.reason)?;
     let target = ApprovalRef { step: body.step.as_deref(), digest: body.digest.as_deref() };
+    audit::summarize(&extensions, &audit::decided(&decision, target.step));
     let decision = (rights::decider(&gateway, &caller), decision);
     gateway
         .sessions

@@ -15,7 +15,6 @@ use super::{
     message::{Content, Sent},
     task::Status,
 };
-use crate::rights;
 
 /// Separates the session, the step and the digest in the name of an approval.
 const SEPARATOR: char = ':';
@@ -124,16 +123,13 @@ impl Exchange {
         let id: SessionId = session.parse().map_err(|_| unknown())?;
         let decision =
             api::approvals::decision(&decision, value.map(Into::into), reason.or(text).unwrap_or_default())?;
-        let (sessions, tenant) = (&self.gateway.sessions, &self.caller.tenant);
         let mut ancestor = id;
         while ancestor != task {
-            let row = sessions.store.try_row_of(ancestor)?;
+            let row = self.gateway.sessions.store.try_row_of(ancestor)?;
             ancestor = row.and_then(|row| row.parent()).ok_or_else(unknown)?.session;
         }
         let target = ApprovalRef { step: Some(step), digest: Some(digest) };
-        let decision = (rights::decider(&self.gateway, &self.caller), decision);
-        let deciding = sessions.approvals.approve(tenant, id, target, decision, Some(key));
-        self.act(Operation::ApproveStep, Some(id), deciding).await.map(|()| id)
+        self.approve(id, target, decision, Some(key)).await.map(|()| id)
     }
 
     /// Sends a signal that the task waits for. Returns the session that got it, or else the task.

@@ -9,12 +9,15 @@ use axum::{
     response::IntoResponse as _,
 };
 use ids::SessionId;
+use machine::Decision;
 use serde_json::{Value, json};
+use service::approvals::ApprovalRef;
 use service::attended::Attended;
 use workflow::Exposure;
 
 use crate::{
     audit::{self, Protocol, Trail},
+    rights,
     state::Gateway,
 };
 
@@ -44,6 +47,31 @@ impl<Client> Exchange<Client> {
         session: Option<SessionId>,
         work: impl Future<Output = Result<T>>,
     ) -> Result<T> {
+        self.act_with_summary(operation, session, None, work).await
+    }
+
+    /// Decides an approval of a session, under the rules of that operation.
+    pub(in crate::http) async fn approve(
+        &self,
+        session: SessionId,
+        target: ApprovalRef<'_>,
+        decision: Decision,
+        key: Option<&str>,
+    ) -> Result<()> {
+        let summary = audit::decided(&decision, target.step);
+        let decision = (rights::decider(&self.gateway, &self.caller), decision);
+        let deciding =
+            self.gateway.sessions.approvals.approve(&self.caller.tenant, session, target, decision, key);
+        self.act_with_summary(Operation::ApproveStep, Some(session), Some(&summary), deciding).await
+    }
+
+    async fn act_with_summary<T>(
+        &self,
+        operation: Operation,
+        session: Option<SessionId>,
+        summary: Option<&str>,
+        work: impl Future<Output = Result<T>>,
+    ) -> Result<T> {
         let mut request = Request::from_parts(self.request.clone(), ());
         let sender = (Some(&self.caller), Some(self.address));
         let mut trail = Trail::new(&self.gateway, &request, (Protocol::Http, Some(operation)), sender);
@@ -53,6 +81,7 @@ impl<Client> Exchange<Client> {
             if let Some(trail) = &mut trail {
                 trail.begin(request.extensions_mut(), None).await?;
                 session.inspect(|id| audit::name(request.extensions(), &id.to_string()));
+                summary.inspect(|summary| audit::summarize(request.extensions(), summary));
             }
             work.await
         };

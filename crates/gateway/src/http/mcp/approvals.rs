@@ -2,14 +2,14 @@
 //!
 //! **Invariant:** an answer decides only the value that its form has shown.
 
-use api::{ApiError, Operation, Result, Right, error, mcp::SEPARATOR, sessions::PendingStep};
+use api::{ApiError, Result, Right, error, mcp::SEPARATOR, sessions::PendingStep};
 use ids::{SessionId, StepId};
 use machine::{Decision, SessionRow, hash};
 use serde_json::{Value, json};
 use service::{approvals::ApprovalRef, attended::Attended};
 
 use super::exchange::Exchange;
-use crate::{http::json_rpc::Error, rights};
+use crate::http::json_rpc::Error;
 
 /// Maximum size of a value that a form shows. Larger ones are decided in the inbox.
 const SHOWN_BYTES_MAX: usize = 64 << 10;
@@ -121,10 +121,7 @@ impl Exchange {
         for approval in own.into_iter().chain(others) {
             let Some(decision) = answer(&approval).map(decision).transpose()? else { continue };
             let target = ApprovalRef { step: Some(&approval.path), digest: Some(&approval.digest) };
-            let decision = (rights::decider(&self.gateway, &self.caller), decision);
-            let deciding =
-                self.gateway.sessions.approvals.approve(&self.caller.tenant, id, target, decision, None);
-            match self.act(Operation::ApproveStep, Some(id), deciding).await {
+            match self.approve(id, target, decision, None).await {
                 Err(late) if TOO_LATE.contains(&late.code) => {}
                 decided => decided?,
             }
