@@ -2,7 +2,7 @@
 
 import assert from 'node:assert/strict';
 import { scenario } from './scenario.js';
-import { button, caller, link, outcomes, section, startNode, submit } from './tools.js';
+import { button, caller, link, outcomes, section, startNode, submit, until } from './tools.js';
 
 const TOKEN = 'token-of-the-access-test';
 const CONFIG = `
@@ -83,6 +83,20 @@ async function checkAudit(page, { call, visit, sound }) {
   await link(first, 'ann').waitFor();
 }
 
+async function checkRejection(page, { call, visit }) {
+  const steps = [
+    { id: 'amount', value: '900' },
+    { id: 'release', wait: { approval: 'amount' } },
+  ];
+  const { id } = await call('POST', '/v1/sessions', { workflow: { name: 'payout', steps } });
+  await until('the approval', async () => (await call('GET', '/v1/inbox')).approvals.length === 1);
+  await call('POST', `/v1/sessions/${id}/approve`, { decision: 'reject', step: 'release', reason: 'private' });
+  await visit(page, `/audit?object=${id}`);
+  await link(page, 'Reject step').waitFor();
+  const { entries } = await call('GET', `/v1/audit?object=${id}`);
+  assert.deepEqual(JSON.parse(entries[0].request), { decision: 'reject', step: 'release' });
+}
+
 scenario('an administrator manages a new cluster', async ({ directory, running, open, visit, sound }) => {
   const base = await startNode(directory, CONFIG, running);
   const call = caller(base, { authorization: `Bearer ${TOKEN}` });
@@ -90,6 +104,8 @@ scenario('an administrator manages a new cluster', async ({ directory, running, 
   assert.deepEqual(await page.locator('main h2').allTextContents(), ['operations', 'shop']);
   assert.equal(await button(section(page, 'operations'), 'Suspend').count(), 0, 'nobody can suspend their own');
   await checkQuotas(page, call);
+  await visit(page, '/tenants?tenant=shpo');
+  await page.getByText('No tenant has "shpo" in its name.').waitFor();
 
   await visit(page, '/tokens');
   const secret = await createWithDefaults(page, 'reports');
@@ -107,6 +123,12 @@ scenario('an administrator manages a new cluster', async ({ directory, running, 
   assert.deepEqual([successor.roles, successor.expires_at], [['keeper'], keeper.token.expires_at]);
 
   await checkAudit(page, { call, visit, sound });
+  await checkRejection(page, { call, visit });
+
+  await call('POST', '/v1/memory/notes/records', { records: [{ key: 'a', content: 'The only one.' }] });
+  await call('POST', '/v1/tenants/operations/quotas', { quotas: { memory_records: 1 } });
+  await visit(page, '/');
+  await section(page, 'Health').getByText('operations has used up its records in memory').waitFor();
 });
 
 scenario('a node without settings says what it lacks', async ({ directory, running, open, visit }) => {

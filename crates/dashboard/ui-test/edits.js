@@ -80,7 +80,7 @@ async function checkSettings(page, { call, visit }) {
   await button(row, 'Set limit').click();
   await call('PUT', '/v1/queues/refunds', { limit: 50, per_ms: 2000 });
   await row.getByText('50 per 2 s').waitFor();
-  await page.getByLabel('Tasks at once').fill('60');
+  await page.getByLabel('Tasks', { exact: true }).fill('60');
   await submit(page, 'Set limit');
   await row.getByText('60 per 2 s').waitFor();
 

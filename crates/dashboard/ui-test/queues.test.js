@@ -32,9 +32,9 @@ async function checkLimits({ call, page, row }) {
   await button(row('mail'), 'Set limit').click();
   await call('PUT', '/v1/queues/alerts', { limit: 1 });
   await row('alerts').waitFor();
-  await page.getByLabel('Tasks at once').fill('7');
+  await page.getByLabel('Tasks', { exact: true }).fill('7');
   await submit(page, 'Set limit');
-  await outcomes(page).getByText('Limited the queue mail to 7 tasks.').waitFor();
+  await outcomes(page).getByText('Limited the queue mail to 7 tasks at once.').waitFor();
   assert.deepEqual(await limits(), [
     ['alerts', 1, null],
     ['mail', 7, null],
@@ -44,8 +44,12 @@ async function checkLimits({ call, page, row }) {
   await button(row('alerts'), 'Set limit').click();
   await call('PUT', '/v1/queues/alerts', { limit: 0 });
   await page.getByLabel('Period in seconds').fill('2');
+  await button(page.getByRole('dialog'), 'Set limit').click();
+  await page.getByRole('dialog').getByText('somebody has changed it to "paused"').waitFor();
+  assert.deepEqual((await limits())[0], ['alerts', 0, null]);
   await submit(page, 'Set limit');
-  assert.deepEqual((await limits())[0], ['alerts', 0, 2000]);
+  await outcomes(page).getByText('Limited the queue alerts to 1 task per 2 s.').waitFor();
+  assert.deepEqual((await limits())[0], ['alerts', 1, 2000]);
 }
 
 async function checkDeadLetters({ call, work, page, row }, sound) {

@@ -69,6 +69,10 @@ async function checkLostAnswer({ page, call, visit }) {
   await page.getByText('may or may not have been done').waitFor();
   await call('POST', '/v1/workflows', transfer('fifth'));
   await page.getByText('The form now shows version 5').waitFor();
+  await visit(page, '/workflows/transfer?view=source');
+  await visit(page, '/workflows/transfer');
+  await fill(page, 'to', 'Bob');
+  await fill(page, 'Labels', 'case=lost');
   await button(page, 'Start').click();
   await outcomes(page)
     .getByText(/^ses_\w+ had already started with version 4, not version 5\.$/)

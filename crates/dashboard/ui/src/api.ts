@@ -159,10 +159,12 @@ export async function getLocal<T>(url: string, signal: AbortSignal, region?: str
   }
 }
 
+const pageOf = (url: string) => new URL(url).hash.split('?')[0];
+
 // The idempotency keys of requests whose outcome is unknown. The same request gets the same key again, so that it takes
 // effect once. On another page, it is a new request.
 const unanswered = new Map<string, string>();
-addEventListener('hashchange', () => unanswered.clear());
+addEventListener('hashchange', ({ oldURL, newURL }) => pageOf(oldURL) === pageOf(newURL) || unanswered.clear());
 
 type Method = 'POST' | 'PUT' | 'DELETE';
 type Answered<T> = { answer: T; status: number };
@@ -181,6 +183,8 @@ export async function exchange<T>(method: Method, url: string, value?: unknown):
     return { answer, status: response.status };
   } catch (error) {
     if (isRefusal(error)) unanswered.delete(identity);
+    if (error instanceof ApiError && error.status >= 500)
+      error.message = `This may or may not have been done: ${error.message}`;
     if (error instanceof ApiError) throw error;
     throw new Unreachable('No answer has come, so this may or may not have been done.');
   }

@@ -134,7 +134,7 @@ function Guarded({ children }: Children): JSX.Element {
   return (
     <>
       <Head title="Cannot show this page" />
-      <Notice>{String(error)}</Notice>
+      <Notice>{error instanceof URIError ? 'Its address is damaged: a % lacks its two digits.' : String(error)}</Notice>
     </>
   );
 }

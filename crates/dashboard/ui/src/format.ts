@@ -1,6 +1,6 @@
 // Numbers and times as people read them.
 
-import type { Charge } from './api.generated';
+import type { Charge, Usage } from './api.generated';
 
 type Maybe = number | null | undefined;
 
@@ -72,6 +72,7 @@ export function took(from: string, until: string | null): number {
 // A message of a node, with its amounts in dollars, and its durations and times as people read them.
 export function plain(message: string): string {
   return message
+    .replace('the shard did not respond in time; retry the request', 'too few nodes have answered in time')
     .replace(/(?<=US dollar is reached, with )\d+/, (micros) => usd(Number(micros)))
     .replace(/\b\d+(?= of \d+ millionths of a US dollar)/g, (micros) => usd(Number(micros)))
     .replace(/\b\d+(?= of \d+ milliseconds)/g, (duration) => ms(Number(duration)))
@@ -79,3 +80,9 @@ export function plain(message: string): string {
     .replace(/\b(\d+) milliseconds/g, (_, duration) => ms(Number(duration)))
     .replace(/\b\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d+)?Z/g, (at) => time(at));
 }
+
+// The cost of a session, which does not say whether its calls had a price.
+export const costOfSession = ({
+  cost_microusd: cost,
+  tokens_in: tokens,
+}: Pick<Usage, 'cost_microusd' | 'tokens_in'>): string => (cost === 0 && tokens > 0 ? 'free or unpriced' : usd(cost));

@@ -6,8 +6,10 @@ import { useCallback, useLayoutEffect, useRef, useState } from 'preact/hooks';
 import { useAction } from '../action';
 import { ApiError, may, path, post, whoAmI } from '../api';
 import type * as Api from '../api.generated';
-import { count, ms, plural, usd, words } from '../format';
+import { costOfSession, count, ms, plural, usd, words } from '../format';
 import { stringify } from '../json';
+import { useLoad } from '../load';
+import { findSession } from '../session/store';
 import { Ask, Form, Refusal } from './actions';
 import { type Entries, Field, parseField } from './forms';
 import { type Children, State, Time } from './layout';
@@ -211,6 +213,8 @@ export function resumed(raise: Raise, name = 'the session'): string {
 }
 
 type RaiseProps = {
+  // That of the session.
+  name: string;
   // The limits that may have been reached. If there is only one, it has to be raised.
   reasons: string[];
   // Returns what was done.
@@ -218,7 +222,7 @@ type RaiseProps = {
   beside?: ComponentChildren;
 };
 
-export function RaiseForm({ reasons, onRaise, beside }: RaiseProps): JSX.Element {
+export function RaiseForm({ name, reasons, onRaise, beside }: RaiseProps): JSX.Element {
   const reached = LIMITS.filter(({ reason }) => reasons.includes(reason));
   const field = (of: (typeof LIMITS)[number]) => (
     <Field
@@ -235,7 +239,7 @@ export function RaiseForm({ reasons, onRaise, beside }: RaiseProps): JSX.Element
     return onRaise(Object.fromEntries(amounts.filter(([, amount]) => amount > 0)));
   };
   return (
-    <Form submit="Resume" onSubmit={resume} beside={beside}>
+    <Form submit="Resume" subject={`Resume ${name}`} onSubmit={resume} beside={beside}>
       <div class="fields">{reached.map(field)}</div>
       {/* Several limits can be reached at once, and a decision has to raise them all. */}
       <details class="fold">
@@ -243,6 +247,14 @@ export function RaiseForm({ reasons, onRaise, beside }: RaiseProps): JSX.Element
         <div class="fields">{LIMITS.filter((other) => !reached.includes(other)).map(field)}</div>
       </details>
     </Form>
+  );
+}
+
+function BudgetKeys({ session }: { session: string }): JSX.Element {
+  const { data } = useLoad(['budget keys', session], (signal) => findSession(session, signal), { once: true });
+  const keys = data?.budget_keys?.join(', ');
+  return (
+    <p>It is the budget of {keys ? <strong>{keys}</strong> : 'a key'}. A raise is for all sessions with that key.</p>
   );
 }
 
@@ -270,12 +282,13 @@ function PauseCard({ paused, name, follow, ...card }: CardProps & { paused: Paus
     >
       <p class="quiet">
         Used in all: {plural(usage.steps, 'step')}, {plural(usage.tokens_in + usage.tokens_out, 'token')},{' '}
-        {usd(usage.cost_microusd)}.
+        {costOfSession(usage)}.
         {reason.startsWith('tenant_') &&
           ' It goes on next month, or when an administrator raises the budget of the tenant.'}
       </p>
+      {reason.startsWith('key_') && <BudgetKeys session={session} />}
       {reached && may('sessions.resume') ? (
-        <RaiseForm reasons={[reached.reason]} onRaise={resume} beside={cancel} />
+        <RaiseForm name={name} reasons={[reached.reason]} onRaise={resume} beside={cancel} />
       ) : (
         cancel && <div class="row">{cancel}</div>
       )}

@@ -16,6 +16,12 @@ import { missingRegions, type Tone } from './layout';
 
 // The reasons that a report also has as lists, from which they are told with names.
 const TOLD_OTHERWISE = /^(node \d+ does not respond|the region does not answer)$/;
+const LASTING_QUOTAS: Record<string, string> = {
+  tokens: 'tokens for this month',
+  cost_microusd: 'budget for this month',
+  storage_mib: 'storage',
+  memory_records: 'records in memory',
+};
 const AND = new Intl.ListFormat('en-GB');
 
 type Problem = { text: string; href?: string; isSevere: boolean };
@@ -82,6 +88,19 @@ function queueProblems({ queues }: Api.QueueList): Problem[] {
     }));
 }
 
+// Only what lasts. The other quotas are reached and left again in the course of normal work.
+function quotaProblems({ tenants }: Api.TenantList): Problem[] {
+  return tenants.flatMap(({ tenant, quotas }) =>
+    quotas
+      .filter(({ quota, used, limit }) => quota in LASTING_QUOTAS && limit !== null && (used ?? 0) >= limit)
+      .map(({ quota }) => ({
+        text: `${tenant} has used up its ${LASTING_QUOTAS[quota]}`,
+        href: link('/tenants'),
+        isSevere: true,
+      })),
+  );
+}
+
 // Why a source that the caller may read says nothing about the present.
 function gapOf({ what, loaded: { data, error, readAt, isStale } }: Source): string | undefined {
   if (error) return `Cannot read the ${what}: ${error.message}.`;
@@ -108,8 +127,9 @@ export function Health(): JSX.Element {
   const queues = useSource('queues', 'queues.read', (signal) =>
     getAll('/v1/queues', (page: Api.QueueList) => [page], signal),
   );
+  const quotas = useSource('quotas', 'quotas.read', (signal) => get<Api.TenantList>('/v1/tenant', signal));
   const world = { what: 'regions', right: 'cluster.read', loaded: useRegions() };
-  const sources: Source[] = [cluster, levels, alerts, queues, ...(isRouted() ? [world] : [])];
+  const sources: Source[] = [cluster, levels, alerts, queues, quotas, ...(isRouted() ? [world] : [])];
   const [report, rules, pages] = [levels.loaded.data, alerts.loaded.data, queues.loaded.data ?? []];
   const names = useNodeNames(report?.regions?.flatMap((part) => (part.nodes_missing.length > 0 ? part.region : [])));
   const missing = missingRegions([report ?? {}, rules ?? {}, ...pages]).join(', ');
@@ -119,6 +139,7 @@ export function Health(): JSX.Element {
     ...(missing ? [{ ...regions, text: `Regions not responding, and left out of this page: ${missing}` }] : []),
     ...(world.loaded.data?.problems ?? []).map((text) => ({ ...regions, text: plain(text), isSevere: false })),
     ...(report ? levelProblems(report, names) : []),
+    ...(quotas.loaded.data ? quotaProblems(quotas.loaded.data) : []),
     ...pages.flatMap(queueProblems),
     ...(rules ? alertProblems(rules) : []),
   ];

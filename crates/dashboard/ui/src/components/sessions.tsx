@@ -3,7 +3,7 @@
 import type { ComponentChildren, JSX } from 'preact';
 import { get, type Parameters, withQuery } from '../api';
 import type { Failure, SessionPage, SessionSummary } from '../api.generated';
-import { count, ms, plain, took, usd, words } from '../format';
+import { costOfSession, count, ms, plain, took, words } from '../format';
 import { link, sessionLink } from '../location';
 import { missingRegions, State, Time } from './layout';
 import { Table } from './table';
@@ -104,7 +104,7 @@ export function SessionTable({
         ['Started', (session) => <Time at={session.created_at} />],
         ['Took', (session) => ms(took(session.created_at, session.ended_at)), 'number'],
         ['Tokens', ({ usage }) => count(usage.tokens_in + usage.tokens_out), 'number'],
-        ['Cost', ({ usage }) => usd(usage.cost_microusd), 'number'],
+        ['Cost', ({ usage }) => costOfSession(usage), 'number'],
       ]}
     />
   );

@@ -24,6 +24,11 @@ const PERIODS: [string, string][] = [
   ['24', 'Last day'],
   ['168', 'Last week'],
 ];
+const DECISIONS: Record<string, string> = {
+  approve: 'Approve step',
+  edit: 'Edit and approve step',
+  reject: 'Reject step',
+};
 const OUTCOMES: [string, string][] = [
   ['', 'Any'],
   ['true', 'Denied'],
@@ -32,6 +37,12 @@ const OUTCOMES: [string, string][] = [
 // The log has `CreateToken` for what people call "Create token".
 const spoken = (action: string) => action.replace(/(?<=.)[A-Z]/g, (letter) => ` ${letter.toLowerCase()}`);
 const recorded = (text = '') => text.trim().replace(/(?:^|\s+)(.)/g, (_, letter) => letter.toUpperCase());
+
+// One operation makes all decisions about approvals. An entry without the decision may stand for any of them.
+function titleOf({ action = '', request = '' }: Api.AuditEntry): string {
+  const decision = /^\{"decision":"(\w+)"/.exec(request)?.[1] ?? '';
+  return action === 'ApproveStep' ? (DECISIONS[decision] ?? 'Decide step') : spoken(action);
+}
 
 // Null if the cluster keeps no log.
 async function readPage(query: URLSearchParams, signal: AbortSignal): Promise<Api.AuditPage | null> {
@@ -89,7 +100,7 @@ function EntryTable({ entries, empty }: { entries: Api.AuditEntry[]; empty: stri
   );
   const what = (entry: Api.AuditEntry) => (
     <>
-      <a href={changed({ action: entry.action })}>{spoken(entry.action ?? '')}</a>{' '}
+      <a href={changed({ action: entry.action })}>{titleOf(entry)}</a>{' '}
       {Number(entry.count) > 1 && `${count(entry.count)} times`}
       <small>{entry.object}</small>
       <Details entry={entry} />

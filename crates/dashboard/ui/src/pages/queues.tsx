@@ -14,6 +14,7 @@ import { changed, link, type PageProps } from '../location';
 import { useNodeNames } from '../nodes';
 import { DeadLetters } from './dead-letters';
 
+const NONE_SEEN = 'Those that have answered know of none.';
 const LIMIT_MAX = 2 ** 32 - 1;
 const PERIOD_SECONDS_MAX = 86_400;
 
@@ -23,31 +24,41 @@ const getQueues = (signal?: AbortSignal) => get<Api.QueueList>('/v1/queues', sig
 export const isWhole = (list: { nodes_missing?: number[]; missing_regions?: string[] }): boolean =>
   !list.nodes_missing?.length && !list.missing_regions?.length;
 
-// Changes only what was edited, so that it does not undo what somebody else has set since the form was opened.
-async function setLimit(queue: string, { limit: tasks, per_ms: seconds }: Entries): Promise<string> {
-  if (tasks === undefined && seconds === undefined) return `Left the limit of the queue ${queue} as it is.`;
-  // The API keeps the period if a request omits it, but removes an omitted limit, so the present one is sent again.
-  const present = async () => (await getQueues()).queues.find((other) => other.queue === queue)?.limit ?? null;
-  const limit = tasks === undefined ? await present() : tasks ? Number(tasks) : null;
-  const period = seconds === undefined ? undefined : seconds ? Math.round(1000 * Number(seconds)) : null;
-  if (limit === null && period) throw new Error('A period needs a number of tasks.');
-  await send('PUT', path`/v1/queues/${queue}`, { limit, per_ms: period });
-  if (limit === null) return `Removed the limit of the queue ${queue}.`;
-  if (limit === 0) return `Paused the queue ${queue}.`;
-  return `Limited the queue ${queue} to ${plural(limit, 'task')}${period ? ` per ${ms(period)}` : ''}.`;
+type Limits = Pick<Api.Queue, 'limit' | 'per_ms'>;
+
+function inWords({ limit, per_ms: period }: Limits): string {
+  if (limit === null) return 'no limit';
+  return limit === 0 ? 'paused' : `${plural(limit, 'task')} ${period ? `per ${ms(period)}` : 'at once'}`;
 }
 
 function Limit({ queue, limit, per_ms: period }: Api.Queue): JSX.Element {
+  // What the user knows of: the limit in the form, and after a conflict the one that it has named.
+  let known = inWords({ limit, per_ms: period });
+  const set = async ({ limit: tasks, per_ms: seconds }: Entries) => {
+    const asked = { limit: tasks ? Number(tasks) : null, per_ms: seconds ? Math.round(1000 * Number(seconds)) : null };
+    if (asked.limit === null && asked.per_ms) throw new Error('A period needs a number of tasks.');
+    const { queues } = await getQueues();
+    const present = inWords(queues.find((other) => other.queue === queue) ?? { limit: null, per_ms: null });
+    if (present !== known && present !== inWords(asked)) {
+      known = present;
+      throw new Error(
+        `Nothing was set: somebody has changed it to "${present}" meanwhile. Send again to replace that.`,
+      );
+    }
+    await send('PUT', path`/v1/queues/${queue}`, asked);
+    if (asked.limit === null) return `Removed the limit of the queue ${queue}.`;
+    return asked.limit === 0 ? `Paused the queue ${queue}.` : `Limited the queue ${queue} to ${inWords(asked)}.`;
+  };
   return (
-    <Ask label="Set limit" title={`Limit of the queue ${queue}`} onSubmit={(_, edited) => setLimit(queue, edited)}>
+    <Ask label="Set limit" title={`Limit of the queue ${queue}`} onSubmit={set}>
       <Field
-        label="Tasks at once"
+        label="Tasks"
         name="limit"
         type="number"
         step={1}
         max={LIMIT_MAX}
         value={limit}
-        hint="0 pauses the queue; empty for no limit"
+        hint="How many run at once, and begin within a period; 0 pauses the queue, and empty is no limit"
       />
       <Field
         label="Period in seconds"
@@ -57,7 +68,7 @@ function Limit({ queue, limit, per_ms: period }: Api.Queue): JSX.Element {
         min={1}
         max={PERIOD_SECONDS_MAX}
         value={period && period / 1000}
-        hint="At most that many tasks begin within it; empty for any rate"
+        hint="Empty for any rate"
       />
     </Ask>
   );
@@ -89,7 +100,7 @@ export function SilentNodes({ from }: { from: { nodes_missing?: number[] }[] }):
   return <Notice>{silent && `Not responding: ${silent}. The workers and tasks there are missing.`}</Notice>;
 }
 
-function Workers({ workers }: { workers: Api.Worker[] }): JSX.Element {
+function Workers({ workers, isCounted }: { workers: Api.Worker[]; isCounted: boolean }): JSX.Element {
   const { name } = useNodeNames(workers.map(({ region }) => region));
   return (
     <Table
@@ -97,9 +108,13 @@ function Workers({ workers }: { workers: Api.Worker[] }): JSX.Element {
       // Workers choose their names, so several may have the same.
       keyOf={(worker) => String(workers.indexOf(worker))}
       empty={
-        <>
-          No workers. Start one with <code>orchestra run-worker --queue NAME -- COMMAND</code>.
-        </>
+        !isCounted ? (
+          NONE_SEEN
+        ) : (
+          <>
+            No workers. Start one with <code>orchestra run-worker --queue NAME -- COMMAND</code>.
+          </>
+        )
       }
       columns={[
         ['Worker', (worker) => worker.name, 'text'],
@@ -138,10 +153,14 @@ export function Queues({ query }: PageProps): JSX.Element {
                 rows={queues}
                 keyOf={({ queue }) => queue}
                 empty={
-                  <>
-                    No queues. One appears when a step has <code>{'task: {queue: NAME}'}</code>, or when a worker serves
-                    it.
-                  </>
+                  !isWhole(queueList) ? (
+                    NONE_SEEN
+                  ) : (
+                    <>
+                      No queues. One appears when a step has <code>{'task: {queue: NAME}'}</code>, or when a worker
+                      serves it.
+                    </>
+                  )
                 }
                 columns={[
                   ['Queue', ({ queue }) => <strong>{queue}</strong>, 'text'],
@@ -173,7 +192,7 @@ export function Queues({ query }: PageProps): JSX.Element {
               />
             </Panel>
             <Panel title="Workers">
-              <Workers workers={workers} />
+              <Workers workers={workers} isCounted={isWhole(workerList)} />
             </Panel>
           </>
         )}

@@ -146,15 +146,22 @@ function Tenant(state: Api.TenantState): JSX.Element {
   );
 }
 
+// Asked for one name, the node would describe a mistyped one as an active tenant. So the list is searched.
+async function readTenants(text: string | null, cursor: string | null, signal: AbortSignal): Promise<Api.TenantList> {
+  if (!may('tenants.read')) return get('/v1/tenant', signal);
+  if (!text) return get(withQuery('/v1/tenants', { cursor, limit: PAGE_SIZE }), signal);
+  const all = await get<Api.TenantList>('/v1/tenants', signal);
+  return { ...all, tenants: all.tenants.filter(({ tenant }) => tenant.includes(text.trim())) };
+}
+
 export function Tenants({ query }: PageProps): JSX.Element {
   const [tenant, cursor] = [query.get('tenant'), query.get('cursor')];
-  const url = may('tenants.read') ? withQuery('/v1/tenants', { tenant, cursor, limit: PAGE_SIZE }) : '/v1/tenant';
-  const loaded = useLoad(['tenants', url], (signal) => get<Api.TenantList>(url, signal));
+  const loaded = useLoad(['tenants', tenant, cursor], (signal) => readTenants(tenant, cursor, signal));
   return (
     <>
       <Head title="Tenants" about="What each uses of its quotas." />
       {may('tenants.read') && (
-        <Search query={query} submit="Show">
+        <Search query={query}>
           <Field label="Tenant" name="tenant" value={tenant} placeholder="all" />
         </Search>
       )}
@@ -166,7 +173,7 @@ export function Tenants({ query }: PageProps): JSX.Element {
               <Tenant key={`${state.tenant} ${state.region}`} {...state} />
             ))}
             {list.tenants.length === 0 && (
-              <Empty>{cursor ? 'No further tenants.' : 'No tenant has a token or has run a session yet.'}</Empty>
+              <Empty>{tenant ? `No tenant has "${tenant}" in its name.` : 'No further tenants.'}</Empty>
             )}
             <Pager query={query} next={list.next_cursor} />
           </>

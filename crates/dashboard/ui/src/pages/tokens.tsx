@@ -2,7 +2,7 @@
 
 import type { JSX } from 'preact';
 import { useState } from 'preact/hooks';
-import { get, may, path, post, send, whoAmI, withQuery } from '../api';
+import { get, isRefusal, may, path, post, send, whoAmI, withQuery } from '../api';
 import type * as Api from '../api.generated';
 import { Ask } from '../components/actions';
 import { type Entries, Field } from '../components/forms';
@@ -49,6 +49,9 @@ function Create({ caller, roles, onCreated }: CreateProps): JSX.Element {
       tenant: tenant || null,
       subject: subject || null,
       expires_at: expiryOf(days, caller.expires_at),
+    }).catch((error) => {
+      if (isRefusal(error)) throw error;
+      throw new Error(`${error.message} If the list has a new token ${name}, nobody knows its secret: revoke it.`);
     });
     onCreated(created);
     return `Created the token ${name}.`;
@@ -122,6 +125,7 @@ function TokenTable({ tokens, empty }: { tokens: Api.TokenSummary[]; empty: stri
         regionColumn(tokens),
         ['Roles', ({ roles }) => roles.join(', '), 'text'],
         ['State', (token) => <State name={stateOf(token)} />],
+        ['Created', ({ created_at: at }) => <Time at={at} />],
         ['Last used', ({ used_on: day }) => (day ? utcDay(day) : 'never')],
         ['Expires', ({ expires_at: at }) => (at ? <Time at={at} /> : 'never')],
         may('tokens.write') && ['Actions', (token) => stateOf(token) === 'active' && <Revoke {...token} />, 'actions'],

@@ -7,7 +7,16 @@ import { Difference } from '../components/difference';
 import { Graph } from '../components/graph';
 import { Empty, Head, Missing, missingRegions, Panel, Tabs, Time } from '../components/layout';
 import { Await } from '../components/loaded';
-import { CostTotals, getSeries, isPartial, Outcomes, Percentiles, SeriesGaps, Windows } from '../components/series';
+import {
+  CostTotals,
+  costOf,
+  getSeries,
+  isPartial,
+  Outcomes,
+  Percentiles,
+  SeriesGaps,
+  Windows,
+} from '../components/series';
 import { findSessions, SessionTable } from '../components/sessions';
 import { StartForm } from '../components/start';
 import { Table } from '../components/table';
@@ -59,6 +68,8 @@ function FailedShare({ workflow, ran, since }: { workflow: string; ran: Api.Tren
   );
 }
 
+const costIn = (group?: Api.TrendGroup) => group && costOf(group);
+
 export function Workflows({ query }: PageProps): JSX.Element {
   const window = query.get('window') || '24h';
   const loaded = useLoad(['workflows'], getWorkflows);
@@ -108,7 +119,7 @@ export function Workflows({ query }: PageProps): JSX.Element {
                 ],
                 isMeasured && ['P50', ({ ran }) => ms(ran?.p50), 'number'],
                 isMeasured && ['P95', ({ ran }) => ms(ran?.p95), 'number'],
-                isMeasured && ['Cost', ({ name }) => usd(answered.get(name)?.cost_microusd), 'number'],
+                isMeasured && ['Cost', ({ name }) => costIn(answered.get(name)), 'number'],
                 isMeasured && [
                   'With children',
                   ({ name }) => usd(answered.get(name)?.cost_with_children_microusd),

@@ -162,7 +162,9 @@ function WaysOn({ store, session, relatives }: Props & { relatives: Relatives })
   return (
     <>
       {isAtLimit && <p>It has spent its budget, and goes on only once that has room.</p>}
-      {isAtLimit && !above && end && may('sessions.resume') && <RaiseForm reasons={reasons} onRaise={raise} />}
+      {isAtLimit && !above && end && may('sessions.resume') && (
+        <RaiseForm name={id} reasons={reasons} onRaise={raise} />
+      )}
       {above && (
         <p>
           <a href={sessionLink(above.id)}>Its parent {above.workflow}</a> has failed with it, and they go on only

@@ -9,7 +9,7 @@ import { Field, parseField } from '../components/forms';
 import { Facts, Head, Notice, State, Tabs, Time } from '../components/layout';
 import { Await } from '../components/loaded';
 import { Labels, userLabels } from '../components/sessions';
-import { count, ms, plain, plural, took, usd } from '../format';
+import { costOfSession, count, ms, plain, plural, took } from '../format';
 import { refresh, useLoad } from '../load';
 import { link, type PageProps, sessionLink } from '../location';
 import { ownerOf, type Region } from '../pages/regions/world';
@@ -105,7 +105,7 @@ function Summary({ store, session, region }: Props & { region?: Region }): JSX.E
         ['Took', ms(took(session.created_at, session.ended_at))],
         ['Steps', count(usage.steps)],
         [`Tokens${own}`, `${count(usage.tokens_in)} in, ${count(usage.tokens_out)} out`],
-        [`Cost${own}`, usd(usage.cost_microusd)],
+        [`Cost${own}`, costOfSession(usage)],
         ['Parent', idLink(parent)],
         [
           'Children',
