@@ -72,8 +72,13 @@ async fn status_of_a_partial_cluster_shows_where_replicas_are() {
         assert_eq!(holders, placed.shards[&shard.shard.to_string()].voters, "shard {}", shard.shard);
     }
 
-    let (done, shown) = run(&cluster, 3, &["status"]).await;
-    assert!(done && shown.contains("zone-2") && shown.contains("nothing is moving"), "{shown}");
+    // Each node has its own view, and this one was not asked whether the cluster has settled.
+    let settled = wait_until("this node to see the cluster settled", TIMEOUT, async || {
+        let (done, shown) = run(&cluster, 3, &["status"]).await;
+        (done && shown.contains("nothing is moving")).then_some(shown)
+    });
+    let shown = settled.await.unwrap();
+    assert!(shown.contains("zone-2"), "{shown}");
     assert!(!shown.contains("digest") && run(&cluster, 3, &["status", "--all"]).await.1.contains("digest"));
     let (done, shown) = run(&cluster, 3, &["verify", "--scrub"]).await;
     assert!(done, "{shown}");
