@@ -22,7 +22,8 @@ pub(crate) fn node(round_trip_ms: u64, fields: Value) -> Node {
 pub(crate) fn topology(regions: Vec<Vec<Node>>) -> Topology {
     let region = |(number, nodes): (u16, Vec<Node>)| {
         let urls = vec![Url::parse("http://node/").unwrap(); nodes.len()];
-        let region = Region::new(&format!("r{number}"), RegionId(number), urls);
+        let mut region = Region::new(&format!("r{number}"), RegionId(number), urls);
+        region.routers.push(Url::parse("http://router/").unwrap());
         nodes.into_iter().enumerate().for_each(|(index, node)| region.update(index, node));
         Arc::new(region)
     };
