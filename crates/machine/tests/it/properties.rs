@@ -4,7 +4,11 @@ mod checks;
 mod ops;
 mod replay;
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    hash::{BuildHasher as _, RandomState},
+    sync::Arc,
+};
 
 use ids::{Digest, NodeId, Position, SessionId, StartNumber, StepId, Timestamp};
 use machine::{
@@ -14,7 +18,10 @@ use machine::{
     ScheduleUpdate, SessionLimits, ShardRow, SlotAction, StartSession, Tables as _, TaskWait, UncleanEnd,
     Usage, Value, Work, apply, pending_effects, read_conversation,
 };
-use proptest::{prelude::*, test_runner::TestRunner};
+use proptest::{
+    prelude::*,
+    test_runner::{RngSeed, TestRunner},
+};
 
 use self::ops::{CONVERSATION, Op, admission, chunked, memory_update, op, put_chunk, reply, session};
 use crate::{
@@ -363,15 +370,27 @@ fn session_poisoned_after_a_deferral_is_replayable() {
     check_ops(&ops);
 }
 
+/// One tick ends the holder of a lock, and then lets a delayed session with an earlier place get in line.
+#[test]
+fn lock_is_passed_on_before_a_later_timer_of_the_same_tick() {
+    let starts = [Op::Start(5, 4, 0, 15), Op::Start(3, 5, 3, 18), Op::Start(1, 3, 0, 18)];
+    let failed = Op::Resolve { nth: 13, how: 185, stale: false };
+    let ops: Vec<Op> = starts.into_iter().chain([failed]).chain([318, 506, 0].map(Op::Advance)).collect();
+    check_ops(&ops);
+}
+
 #[test]
 fn random_commands_keep_every_invariant() {
-    // For a longer run: FUZZ_SECONDS=600 cargo test -p machine random_commands
-    let seconds = std::env::var("FUZZ_SECONDS").ok().and_then(|text| text.parse().ok()).unwrap_or(30);
-    let until = clock() + std::time::Duration::from_secs(seconds);
-    let mut runs = 0u32;
+    // For a longer run, with new seeds: FUZZ_SECONDS=600 cargo test -p machine random_commands
+    let seconds: Option<u64> = std::env::var("FUZZ_SECONDS").ok().and_then(|text| text.parse().ok());
+    let first_seed = seconds.map_or(0, |_| RandomState::new().hash_one(()) >> 1);
+    let until = clock() + std::time::Duration::from_secs(seconds.unwrap_or(30));
+    let mut runs = 0u64;
     while clock() < until {
+        let seed = first_seed + runs;
         let mut runner = TestRunner::new(ProptestConfig {
             cases: 50,
+            rng_seed: RngSeed::Fixed(seed),
             failure_persistence: None,
             ..ProptestConfig::default()
         });
@@ -380,9 +399,9 @@ fn random_commands_keep_every_invariant() {
             Ok(())
         });
         if let Err(error) = result {
-            panic!("{error}");
+            panic!("seed {seed}: {error}");
         }
-        runs += 50;
+        runs += 1;
     }
     assert!(runs > 0);
 }

@@ -108,8 +108,9 @@ pub(super) fn the_first_in_line_goes_first(change: &Change<'_>) {
     };
     let has_begun = |tables: &MemoryTables, id| tables.session(id).is_some_and(|row| row.next_scope.0 > 0);
     let (before, mut after) = (line(change.before), line(change.after));
-    // A turn that comes back takes its first place, perhaps after this command has passed the lock on.
-    after.retain(|place| before.contains(place) || !has_begun(change.after, place.3));
+    // A turn that comes back, or a session whose time has come, may get in line after this command has passed the
+    // lock on.
+    after.retain(|place| before.contains(place) || change.before.session(place.3).is_none());
     // A turn in line can also end without the lock.
     let got_lock = |id| {
         let goes_on = change.after.session(id).is_some_and(|row| !row.status.is_ended());
