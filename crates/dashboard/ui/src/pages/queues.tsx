@@ -32,19 +32,24 @@ function inWords({ limit, per_ms: period }: Limits): string {
 }
 
 function Limit({ queue, limit, per_ms: period }: Api.Queue): JSX.Element {
-  // What the user knows of: the limit in the form, and after a conflict the one that it has named.
-  let known = inWords({ limit, per_ms: period });
-  const set = async ({ limit: tasks, per_ms: seconds }: Entries) => {
-    const asked = { limit: tasks ? Number(tasks) : null, per_ms: seconds ? Math.round(1000 * Number(seconds)) : null };
-    if (asked.limit === null && asked.per_ms) throw new Error('A period needs a number of tasks.');
-    const { queues } = await getQueues();
-    const present = inWords(queues.find((other) => other.queue === queue) ?? { limit: null, per_ms: null });
-    if (present !== known && present !== inWords(asked)) {
-      known = present;
-      throw new Error(
-        `Nothing was set: somebody has changed it to "${present}" meanwhile. Send again to replace that.`,
-      );
+  // What the user knows of: the settings in the form, and after a conflict the ones that it has named.
+  let known: Limits = { limit, per_ms: period };
+  let replacesAll = false;
+  // Another's change to a field that was not edited holds. A pause is news in any case.
+  const set = async ({ limit: tasks, per_ms: seconds }: Entries, edited: Entries) => {
+    const typed = { limit: tasks ? Number(tasks) : null, per_ms: seconds ? Math.round(1000 * Number(seconds)) : null };
+    const present = (await getQueues()).queues.find((other) => other.queue === queue) ?? { limit: null, per_ms: null };
+    const isOwn = (field: keyof Limits) => replacesAll || field in edited || (field === 'limit' && present.limit === 0);
+    const isLost = (field: keyof Limits) => isOwn(field) && ![known[field], typed[field]].includes(present[field]);
+    if (isLost('limit') || isLost('per_ms')) {
+      [known, replacesAll] = [present, true];
+      const told = `somebody has changed it to "${inWords(present)}" meanwhile`;
+      throw new Error(`Nothing was set: ${told}. Send again to replace that.`);
     }
+    const chosen = (field: keyof Limits) => (isOwn(field) ? typed : present)[field] ?? null;
+    const asked = { limit: chosen('limit'), per_ms: chosen('per_ms') };
+    if (asked.limit === null && edited.per_ms) throw new Error('A period needs a number of tasks.');
+    if (asked.limit === null) asked.per_ms = null;
     await send('PUT', path`/v1/queues/${queue}`, asked);
     if (asked.limit === null) return `Removed the limit of the queue ${queue}.`;
     return asked.limit === 0 ? `Paused the queue ${queue}.` : `Limited the queue ${queue} to ${inWords(asked)}.`;
