@@ -38,6 +38,9 @@ cd "$PREVIOUS_SOURCE/crates/sdk/typescript"
 npm ci --silent --prefer-offline --no-audit
 # It starts no node, and with some seeds finds a fault of that SDK.
 rm tests/property.test.js
+# As in Python, the routers' first measurements may make the other region seem nearer.
+sed -i 's/every((region) => region.acting)/every((region) => region.acting \&\& region.round_trip_ms < 8)/' \
+  tests/regions.test.js
 node --test --test-reporter=spec
 
 echo "--- the pages of its manual that \`make suite NAME=docs\` does not cover"
