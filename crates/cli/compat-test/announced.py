@@ -66,6 +66,7 @@ BREAKS = (
     Break("Read the deltas that have an `agent`"),
     Break("Remove your `report_usage` for them"),
     Break("Allow that field where you check the whole output"),
+    Break("correct the server's schema"),
     Break("Read `body` itself, and ask for no other compression"),
     Break("rename the field `base64`"),
     Break("Set `additionalProperties: true`"),

@@ -110,6 +110,14 @@ impl Evaluation<'_> {
         }
     }
 
+    /// Validates JSON that may be too large to parse here.
+    pub(crate) async fn validate(&self, schema: Value, json: &[u8]) -> Result<(), Error> {
+        if parse(json).is_some_and(|value| plain_schema::accepts(&schema, &value)) {
+            return Ok(());
+        }
+        self.evaluate(&EvalRequest::Schema(schema), json).await.map(drop)
+    }
+
     /// Responds to a request whose variables may be narrowed.
     pub(crate) async fn respond(
         &self,

@@ -16,11 +16,7 @@ use crate::{
     error::Error,
     guard::Guard,
     http::{Hop, HttpRequest, Received},
-    mcp::{
-        self, oauth,
-        output::{self, Audience},
-        pool::Pool,
-    },
+    mcp::{self, Audience, oauth, output::Output, pool::Pool},
     policy::Policy,
     secrets::{Secrets, Spellings},
 };
@@ -132,52 +128,50 @@ impl Tools {
 
     /// Calls a tool of an MCP server. Returns the output of its step as JSON, for which `intake` has the memory.
     ///
+    /// If the tool has an `outputSchema` and succeeds, `check` gets that schema and the JSON of the structured content,
+    /// both without secrets, and returns why they do not match. The output then says so. Missing content is null.
+    ///
     /// # Errors
     ///
     /// It is not allowed, the server is unavailable, or the tool fails.
-    pub async fn mcp(
-        &self,
-        caller: &Caller,
-        intake: &Arc<Intake>,
-        server: &str,
-        tool: &str,
-        arguments: Value,
-    ) -> Result<Bytes, Error> {
-        self.call_mcp(caller, intake, (server, tool), arguments, Audience::Workflow).await
-    }
-
-    /// Like [`Self::mcp`], for an output that only a model reads. Its texts stay parts of their own, in their order.
-    ///
-    /// # Errors
-    ///
-    /// Those of [`Self::mcp`].
-    pub async fn mcp_for_model(
-        &self,
-        caller: &Caller,
-        intake: &Arc<Intake>,
-        server: &str,
-        tool: &str,
-        arguments: Value,
-    ) -> Result<Bytes, Error> {
-        self.call_mcp(caller, intake, (server, tool), arguments, Audience::Model).await
-    }
-
-    async fn call_mcp(
+    pub async fn mcp<Checked: Future<Output = Option<String>>>(
         &self,
         caller: &Caller,
         intake: &Arc<Intake>,
         (server, tool): (&str, &str),
         arguments: Value,
         audience: Audience,
+        check: impl FnOnce(Value, String) -> Checked,
     ) -> Result<Bytes, Error> {
         let call = async {
             let connection = self.servers.connect(&self.access, &caller.tenant, server, tool).await?;
             let (key, ticket) =
                 (&caller.idempotency_key, self.servers.tickets.issue(intake, caller.bytes_max));
-            let result = connection.call_with_ticket(tool, arguments, key, Some(ticket.number)).await?;
-            self.encode(intake, caller.bytes_max, move |_| output::from_result(result, audience)).await
+            connection.call_with_ticket(tool, arguments, key, Some(ticket.number)).await
         };
-        self.run("mcp", limited(caller.timeout, Some(&**intake), Box::pin(call))).await
+        let checked = async {
+            // The time limit ends with the result. After a timeout, the tool would run again.
+            let (result, schema) = limited(caller.timeout, Some(&**intake), Box::pin(call)).await?;
+            let Some(mut schema) = schema else {
+                let build =
+                    move |_: &Spellings| Output::read(result).map(|output| output.into_value(audience, None));
+                return self.encode(intake, caller.bytes_max, build).await;
+            };
+            let secrets = self.access.secrets.spellings();
+            let read = move || -> Result<(Output, Value, String), Error> {
+                let mut output = Output::read(result)?;
+                secrets.redact_value(&mut schema);
+                let content = output.redact_structured(&secrets);
+                Ok((output, schema, content))
+            };
+            let (output, schema, content) = on_another_thread(read).await?;
+            let mismatch = Box::pin(check(schema, content)).await;
+            self.encode(intake, caller.bytes_max, move |_| {
+                Ok(output.into_value(audience, mismatch.as_deref()))
+            })
+            .await
+        };
+        self.run("mcp", Box::pin(checked)).await
     }
 
     /// The description of an MCP server's tool, and the schema of its arguments. It waits for them within the
@@ -215,14 +209,13 @@ impl Tools {
         output: impl FnOnce(&Spellings) -> Result<Value, Error> + Send + 'static,
     ) -> Result<Bytes, Error> {
         let secrets = self.access.secrets.spellings();
-        let encoded = tokio::task::spawn_blocking(move || {
+        let encoded = on_another_thread(move || {
             let mut output = output(&secrets)?;
             secrets.redact_value(&mut output);
             let json = output.to_string();
             if json.len() > bytes_max { Err(Error::too_large(bytes_max)) } else { Ok(Bytes::from(json)) }
         });
-        let json =
-            encoded.await.map_err(|error| Error::transient("value_unavailable", error.to_string()))??;
+        let json = encoded.await?;
         intake.settle(json.len());
         Ok(json)
     }
@@ -247,6 +240,13 @@ impl Tools {
         totals.count += 1;
         totals.duration += duration;
     }
+}
+
+async fn on_another_thread<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, Error> + Send + 'static,
+) -> Result<T, Error> {
+    let ended = tokio::task::spawn_blocking(work).await;
+    ended.map_err(|error| Error::transient("value_unavailable", error.to_string()))?
 }
 
 /// Makes a call within its time limit, which is zero for none. Its waits for `intake` do not count.

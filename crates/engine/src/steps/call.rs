@@ -1,12 +1,13 @@
 //! Calls to other systems: HTTP requests and the tools of MCP servers.
 
-use std::{pin::pin, sync::Arc};
+use std::{pin::pin, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use headroom::Intake;
 use machine::{Failure, Read as _, Resolution, ScopeKind};
-use tools::{Body, Caller, HttpRequest};
-use workflow::{HttpCall, McpCall};
+use serde_json::Value;
+use tools::{Body, Caller, HttpRequest, mcp::Audience};
+use workflow::{HttpCall, McpCall, evaluate};
 
 use super::task;
 use crate::{
@@ -19,6 +20,8 @@ use crate::{
 
 /// How many times the arguments of an MCP call are in memory: the library copies them, and then writes them.
 const MCP_COPIES: usize = 4;
+/// For how long the result of an MCP tool waits for its check. Until it is committed, a crash repeats the call.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) async fn send_http(job: &Job, call: &HttpCall, permit: &mut Permit<'_>) -> Result<Plan, Failure> {
     let tools = &job.context.services.tools;
@@ -33,15 +36,33 @@ pub(super) async fn call_mcp(job: &Job, call: &McpCall, permit: &mut Permit<'_>)
     let Some(is_for_model) = job.read(|rows| Ok(is_result_of_tool(job, rows)))? else {
         return Ok(Plan::Gone);
     };
-    let send = |caller, intake, arguments| async move {
-        if is_for_model {
-            tools.mcp_for_model(&caller, &intake, &call.server, &call.tool, arguments).await
-        } else {
-            tools.mcp(&caller, &intake, &call.server, &call.tool, arguments).await
-        }
+    let audience = if is_for_model { Audience::Model } else { Audience::Workflow };
+    let send = |caller: Caller, intake: Arc<Intake>, arguments: Value| async move {
+        let check = move |schema: Value, content: String| mismatch(job, schema, content);
+        let tool = (call.server.as_str(), call.tool.as_str());
+        tools.mcp(&caller, &intake, tool, arguments, audience, check).await
     };
     job.holdings.lock().describe(MCP_COPIES, None);
     run_call(job, permit, texts::parsed(job, &call.arguments, "invalid_request"), send).await
+}
+
+/// Why the structured content of an MCP tool does not match its `outputSchema`. A schema that does not compile, refers
+/// to another document or costs too much checks nothing.
+async fn mismatch(job: &Job, schema: Value, content: String) -> Option<String> {
+    let (evaluation, session, step) = (job.evaluation(), job.work.session, job.work.step);
+    let checked = tokio::time::timeout(CHECK_TIMEOUT, evaluation.validate(schema, content.as_bytes())).await;
+    // The errors quote the tenant's data, so the log has none of them.
+    match checked {
+        Ok(Ok(())) => None,
+        Ok(Err(evaluator::Error::Text(evaluate::Error::Mismatch(reason)))) => {
+            tracing::info!(%session, %step, "the result of an MCP tool does not match its output schema");
+            Some(reason)
+        }
+        Ok(Err(_)) | Err(_) => {
+            tracing::info!(%session, %step, "cannot check the result of an MCP tool against its output schema");
+            None
+        }
+    }
 }
 
 /// Whether the step is the last of an agent's tool, so that a model reads its output, and no expression does.

@@ -18,6 +18,8 @@ const AGE_MAX: Duration = Duration::from_secs(30);
 const PAGES_MAX: usize = 100;
 /// Maximum number of names that an error lists.
 const LISTED_MAX: usize = 20;
+/// The field of a tool that has the schema of its structured content, or null.
+const OUTPUT: &str = "output";
 
 /// Requests all pages, and tells for how long they may be used. The library's own method refuses a page for a single
 /// entry.
@@ -34,7 +36,8 @@ pub(super) async fn fetch(server: &Peer<RoleClient>) -> Result<(Value, Duration)
             return Err(Error::permanent(REFUSED, "the MCP server's answer to `tools/list` has no `tools`"));
         };
         for entry in entries {
-            let tool = json!({"description": entry["description"], "arguments": entry["inputSchema"]});
+            let mut tool = json!({"description": entry["description"], "arguments": entry["inputSchema"]});
+            tool[OUTPUT] = entry["outputSchema"].clone();
             tools.insert(entry["name"].as_str().unwrap_or_default().to_owned(), tool);
         }
         life = page["ttlMs"].as_u64().map_or(life, Duration::from_millis).clamp(AGE_MIN, life);
@@ -53,10 +56,27 @@ pub(super) fn mend(page: &mut Value) {
     entries.retain(|entry| entry["name"].is_string());
     for entry in entries {
         let schema = Some(entry["inputSchema"].take()).filter(Value::is_object).unwrap_or_else(|| json!({}));
+        let output = entry["outputSchema"].take();
         let description = [&entry["description"], &entry["title"], &entry["annotations"]["title"]];
         let description = description.into_iter().find_map(Value::as_str).unwrap_or_default();
         *entry = json!({"name": entry["name"], "description": description, "inputSchema": schema});
+        if output.is_object() {
+            entry["outputSchema"] = output;
+        }
     }
+}
+
+/// The schema of a tool's structured content, if it declares one.
+pub(super) fn output_schema(list: &Value, tool: &str) -> Option<Value> {
+    Some(&list[tool][OUTPUT]).filter(|schema| schema.is_object()).cloned()
+}
+
+/// What agents need of a list. A worker's list is stored with every session that asks for it.
+pub(super) fn without_output_schemas(list: &Value) -> Value {
+    let tools = list.as_object().into_iter().flatten().map(|(name, tool)| {
+        (name.clone(), json!({"description": tool["description"], "arguments": tool["arguments"]}))
+    });
+    Value::Object(tools.collect())
 }
 
 /// The description of a tool and the schema of its arguments, from what [`super::Connection::list`] has returned.

@@ -35,12 +35,12 @@ use tokio::{
     time::Instant,
 };
 
-pub use self::list::describe;
 use self::{
     blocks::Mending,
     errors::{REFUSED, UNAVAILABLE},
-    output::Audience,
+    output::Output,
 };
+pub use self::{list::describe, output::Audience};
 use crate::error::Error;
 
 /// Time limit of `server/discover` for a server that has just answered.
@@ -152,13 +152,14 @@ impl Connection {
     ///
     /// The server does not answer, or refuses.
     pub async fn list(&self) -> Result<Arc<Value>, Error> {
-        self.list_since(None).await
+        let tools = self.list_since(None).await?;
+        Ok(Arc::new(list::without_output_schemas(&tools)))
     }
 
     /// A list that has a tool. One that was kept does not prove that the server lacks it.
     pub(crate) async fn list_with(&self, tool: &str) -> Result<Arc<Value>, Error> {
         let began = Instant::now();
-        let mut tools = self.list().await?;
+        let mut tools = self.list_since(None).await?;
         if tools.get(tool).is_none() {
             tools = self.list_since(Some(began)).await?;
         }
@@ -203,18 +204,19 @@ impl Connection {
     ///
     /// The server does not answer, has no such tool, or reports that the tool has failed.
     pub async fn call(&self, tool: &str, arguments: Value, idempotency_key: &str) -> Result<Value, Error> {
-        let result = self.call_with_ticket(tool, arguments, idempotency_key, None).await?;
-        output::from_result(result, Audience::Workflow)
+        let (result, _) = self.call_with_ticket(tool, arguments, idempotency_key, None).await?;
+        Ok(Output::read(result)?.into_value(Audience::Workflow, None))
     }
 
-    /// Returns the `CallToolResult`. The ticket tells the transport over HTTP which memory that takes.
+    /// Returns the `CallToolResult`, and the tool's `outputSchema` if it has one. The ticket tells the transport over
+    /// HTTP which memory the result takes.
     pub(crate) async fn call_with_ticket(
         &self,
         tool: &str,
         arguments: Value,
         idempotency_key: &str,
         ticket: Option<u64>,
-    ) -> Result<Value, Error> {
+    ) -> Result<(Value, Option<Value>), Error> {
         let Value::Object(arguments) = arguments else {
             return Err(Error::permanent(
                 "invalid_request",
@@ -222,7 +224,7 @@ impl Connection {
             ));
         };
         // The transport also learns from the list which arguments it has to repeat in headers.
-        self.list_with(tool).await?;
+        let tools = self.list_with(tool).await?;
         let mut params = CallToolRequestParams::new(tool.to_owned()).with_arguments(arguments);
         let mut meta: Map<String, Value> =
             [(IDEMPOTENCY_KEY.to_owned(), Value::from(idempotency_key))].into_iter().collect();
@@ -231,7 +233,9 @@ impl Connection {
         let result =
             Box::pin(self.service.call_tool(params)).await.map_err(|error| errors::from_request(&error));
         match result {
-            Ok(result) => Ok(serde_json::to_value(result).unwrap_or_default()),
+            Ok(result) => {
+                Ok((serde_json::to_value(result).unwrap_or_default(), list::output_schema(&tools, tool)))
+            }
             Err(error) if error.code == REFUSED => Err(self.cause_of_refusal(tool, error).await),
             Err(error) => Err(self.failed(error)),
         }

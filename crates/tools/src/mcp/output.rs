@@ -8,7 +8,7 @@ use std::{
 use serde_json::{Map, Value, json};
 use workflow::footprint;
 
-use crate::error::Error;
+use crate::{error::Error, secrets::Spellings};
 
 /// Every integer of more than 64 bits is read as a float outside this range, whose ends are -2^63 and 2^64.
 const INTEGERS: (Bound<f64>, Bound<f64>) =
@@ -16,60 +16,121 @@ const INTEGERS: (Bound<f64>, Bound<f64>) =
 
 /// The field that structured content gets for the text that does not repeat it.
 const TEXT: &str = "_text";
+/// The field that structured content gets if it does not match the tool's `outputSchema`.
+const MISMATCH: &str = "_mismatch";
+/// Maximum size of the reason for a mismatch, in bytes. It quotes the value, which may be all of a result.
+const REASON_BYTES_MAX: usize = 400;
 
 /// Who reads an output.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Audience {
+pub enum Audience {
     /// Expressions, whose paths into a structured object must not depend on the text beside it.
     Workflow,
     /// A model, which needs each caption next to its picture.
     Model,
 }
 
-/// Converts a `CallToolResult`.
-///
-/// Structured content replaces the text blocks that only repeat it: servers send a list as one block per item, and as
-/// no block if it is empty, so the blocks alone do not tell a list from its only item.
-pub(crate) fn from_result(mut result: Value, audience: Audience) -> Result<Value, Error> {
-    let blocks = if let Value::Array(blocks) = take(&mut result, "content") { blocks } else { Vec::new() };
-    let mut parts: Vec<Value> = blocks.into_iter().map(from_block).collect();
-    let mut structured = take(&mut result, "structuredContent");
-    if result["isError"] == true {
-        let text = parts.iter().filter_map(Value::as_str).collect::<Vec<_>>().join("\n");
-        let message = match structured {
-            _ if !text.is_empty() => text,
-            Value::Null => "the tool has failed without a message".to_owned(),
-            structured => structured.to_string(),
-        };
-        return Err(Error::permanent("tool_error", message));
+/// The result of a tool that has succeeded.
+pub(crate) struct Output {
+    /// Null if there is none.
+    structured: Value,
+    parts: Vec<Value>,
+}
+
+impl Output {
+    /// Reads a `CallToolResult`.
+    ///
+    /// Structured content replaces the text blocks that only repeat it: servers send a list as one block per item, and
+    /// as no block if it is empty, so the blocks alone do not tell a list from its only item.
+    pub(crate) fn read(mut result: Value) -> Result<Self, Error> {
+        let blocks =
+            if let Value::Array(blocks) = take(&mut result, "content") { blocks } else { Vec::new() };
+        let mut parts: Vec<Value> = blocks.into_iter().map(from_block).collect();
+        let structured = take(&mut result, "structuredContent");
+        if result["isError"] == true {
+            let text = parts.iter().filter_map(Value::as_str).collect::<Vec<_>>().join("\n");
+            let message = match structured {
+                _ if !text.is_empty() => text,
+                Value::Null => "the tool has failed without a message".to_owned(),
+                structured => structured.to_string(),
+            };
+            return Err(Error::permanent("tool_error", message));
+        }
+        if !structured.is_null() {
+            check_numbers(&structured, &parts)?;
+            remove_repetitions(&structured, &mut parts);
+        }
+        Ok(Self { structured, parts })
     }
-    if !structured.is_null() {
-        check_numbers(&structured, &parts)?;
-        remove_repetitions(&structured, &mut parts);
-        if audience == Audience::Workflow {
+
+    /// Removes the secrets from the structured content, and returns its JSON.
+    pub(crate) fn redact_structured(&mut self, secrets: &Spellings) -> String {
+        secrets.redact_value(&mut self.structured);
+        self.structured.to_string()
+    }
+
+    /// The output of the step. `mismatch` is why the structured content does not match the tool's `outputSchema`.
+    ///
+    /// That is no failure: the tool has had its effect, and a retry would repeat it. For expressions, only an object
+    /// can say so, as any other value would have to move.
+    pub(crate) fn into_value(self, audience: Audience, mismatch: Option<&str>) -> Value {
+        let Self { mut structured, mut parts } = self;
+        let has_structure = !structured.is_null();
+        let reason = mismatch
+            .map(|reason| if has_structure { shortened(reason) } else { "no structured content".to_owned() });
+        if has_structure && audience == Audience::Workflow {
             let text = parts.iter().filter_map(Value::as_str).collect::<Vec<_>>().join("\n");
             parts.retain(|part| !part.is_string());
             if !text.is_empty() {
-                structured = with_text(structured, text);
+                structured = with_field(structured, TEXT, text);
+            }
+            if let Some(reason) = &reason
+                && structured.is_object()
+            {
+                structured = with_field(structured, MISMATCH, reason.clone());
             }
         }
-        parts.insert(0, structured);
+        if has_structure {
+            parts.insert(0, structured);
+        }
+        if let Some(reason) = reason.filter(|_| audience == Audience::Model) {
+            // At the beginning, because a model does not see the end of a long result.
+            let note =
+                format!("[The tool has run, but its result does not match its output schema: {reason}]");
+            if let [Value::String(text)] = parts.as_mut_slice() {
+                text.insert_str(0, &format!("{note}\n"));
+            } else {
+                parts.insert(0, Value::String(note));
+            }
+        }
+        if parts.len() == 1 { parts.remove(0) } else { Value::Array(parts) }
     }
-    Ok(if parts.len() == 1 { parts.remove(0) } else { Value::Array(parts) })
 }
 
 /// Adds text to an object, under a name that it does not use. Any other value becomes the `result` of a new object.
-fn with_text(structured: Value, text: String) -> Value {
+fn with_field(structured: Value, name: &str, text: String) -> Value {
     let mut fields = match structured {
         Value::Object(fields) => fields,
         other => Map::from_iter([("result".to_owned(), other)]),
     };
-    let mut name = TEXT.to_owned();
+    let mut name = name.to_owned();
     while fields.contains_key(&name) {
         name.insert(0, '_');
     }
     fields.insert(name, Value::String(text));
     Value::Object(fields)
+}
+
+/// Leaves out the middle of a long reason. It begins with the place, and ends with what was expected there.
+fn shortened(reason: &str) -> String {
+    // The place of the whole value is empty.
+    let reason = reason.strip_prefix("at : ").unwrap_or(reason);
+    if reason.len() <= REASON_BYTES_MAX {
+        return reason.to_owned();
+    }
+    let half = REASON_BYTES_MAX / 2;
+    let (head, tail) = (reason.floor_char_boundary(half), reason.ceil_char_boundary(reason.len() - half));
+    format!("{}…{}", &reason[..head], &reason[tail..])
 }
 
 /// Removes the texts that are the structured content, one of its fields or an item of those, as JSON or as a string.
@@ -153,6 +214,42 @@ fn take(value: &mut Value, field: &str) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn from_result(result: Value, audience: Audience) -> Result<Value, Error> {
+        Output::read(result).map(|output| output.into_value(audience, None))
+    }
+
+    #[test]
+    fn a_mismatch_comes_first_for_a_model_and_moves_nothing_for_expressions() {
+        let note = |reason: &str| {
+            format!("[The tool has run, but its result does not match its output schema: {reason}]")
+        };
+        for (result, for_workflow, for_model) in [
+            (
+                json!({"structuredContent": {"n": 1}}),
+                json!({"n": 1, "_mismatch": "wrong"}),
+                json!([note("wrong"), {"n": 1}]),
+            ),
+            (json!({"structuredContent": [4]}), json!([4]), json!([note("wrong"), [4]])),
+            (
+                json!({"content": [{"type": "text", "text": "One."}]}),
+                json!("One."),
+                json!(format!("{}\nOne.", note("no structured content"))),
+            ),
+        ] {
+            let outputs = [Audience::Workflow, Audience::Model].map(|audience| {
+                Output::read(result.clone()).unwrap().into_value(audience, Some("at : wrong"))
+            });
+            assert_eq!(outputs, [for_workflow, for_model]);
+        }
+    }
+
+    #[test]
+    fn a_long_reason_keeps_its_place_and_its_expectation() {
+        let reason = shortened(&format!("at /a: {} is no number", "€".repeat(1_000)));
+        assert!(reason.starts_with("at /a: €") && reason.ends_with("€ is no number"), "{reason}");
+        assert!(reason.len() <= REASON_BYTES_MAX + "…".len(), "{reason}");
+    }
 
     #[test]
     fn results_keep_their_structure_and_their_files() {

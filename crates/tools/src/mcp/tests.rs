@@ -39,7 +39,9 @@ fn refusal(request: &Value) -> Value {
 fn newest(request: &Value, tool: &str, ttl_ms: u64) -> Value {
     let mut result = match request["method"].as_str().unwrap() {
         "server/discover" => json!({"supportedVersions": ["2026-07-28"], "capabilities": {"tools": {}}}),
-        "tools/list" => json!({"tools": [{"name": tool, "inputSchema": {"type": "object"}}]}),
+        "tools/list" => {
+            json!({"tools": [{"name": tool, "inputSchema": {"type": "object"}, "outputSchema": {"type": "array"}}]})
+        }
         _ => return refusal(request),
     };
     (result["resultType"], result["ttlMs"], result["cacheScope"]) =
@@ -55,6 +57,13 @@ async fn has_tool(connection: &Connection, tool: &str) -> bool {
 async fn a_server_without_a_handshake_may_be_slow_to_start() {
     let connection = connect(Duration::from_secs(45), |request| vec![newest(request, "echo", 0)]).await;
     assert!(has_tool(&connection, "echo").await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_list_that_a_worker_returns_has_no_output_schemas() {
+    let connection = connect(Duration::ZERO, |request| vec![newest(request, "echo", 0)]).await;
+    let expected = json!({"echo": {"description": "", "arguments": {"type": "object"}}});
+    assert_eq!(*connection.list().await.unwrap(), expected);
 }
 
 #[tokio::test(start_paused = true)]

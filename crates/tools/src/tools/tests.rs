@@ -135,7 +135,8 @@ async fn fetch(
     let timeout = Duration::from_secs(30);
     let caller = Caller { tenant: "a".into(), idempotency_key: "k".into(), timeout, bytes_max };
     if !way.starts_with('/') {
-        return tools.mcp(&caller, intake, "s", way, json!({})).await;
+        let check = |_: Value, _: String| std::future::ready(None::<String>);
+        return tools.mcp(&caller, intake, ("s", way), json!({}), Audience::Workflow, check).await;
     }
     let source = format!("name: w\nsteps: [{{id: a, http: {{post: '{origin}{way}'}}}}]");
     let spec = Spec::parse(&workflow::compile("w", &source).unwrap().nodes[0].spec).unwrap();

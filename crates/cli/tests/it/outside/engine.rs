@@ -189,6 +189,20 @@ async fn a_tool_with_slips_in_its_schema_is_called() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_model_sees_a_long_result_that_misses_its_schema_and_is_told_so() {
+    let mut tools = tool("look", json!({}));
+    tools[0]["outputSchema"] = json!({"type": "object", "required": ["hits"]});
+    let result = json!({"content": [], "structuredContent": {"page": "Seen. ".repeat(20_000)}});
+    let desk = Desk::start(Script { tools, result, ..Script::default() }).await;
+    let session = desk.until_ended(&desk.look(json!({})).await).await;
+    assert_eq!(session["output"], "Done.", "{session}");
+    let sent = desk.requests()[1]["messages"].to_string();
+    for part in ["does not match its output schema", "hits", "Seen. Seen.", "truncated"] {
+        assert!(sent.contains(part), "the model is not sent {part:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_timeout_of_an_agent_covers_the_list_of_its_tools() {
     let desk = Desk::start(Script::default()).await;
     let id = desk.look(json!({"timeout": "1s", "retry": {"max_attempts": 1}})).await;

@@ -1,6 +1,7 @@
 //! MCP servers that restart, redirect, fail, change their tools and expect OAuth. The tests start all of them.
 
 mod discovery;
+mod output_schema;
 
 use std::{
     sync::{Arc, Mutex},
@@ -295,7 +296,8 @@ async fn a_server_with_only_the_newest_protocol_may_change_its_headers_and_miss_
     let node = node_with(&server.settings(&["s"], ""), &[]).await;
     let step = json!({"mcp": {"server": "s", "tool": "count", "arguments": "input"}});
     let done = run(&node, step, json!({"region": "eu"})).await;
-    assert_eq!(done["output"], json!({"result": [4], "_text": "Found one."}), "{done}");
+    let output = json!({"result": [4], "_text": "Found one.", "_mismatch": r#"[4] is not of type "string""#});
+    assert_eq!(done["output"], output, "{done}");
     assert_eq!(count(&server.seen(), "/s", "tools/call"), 2);
 }
 
