@@ -12,6 +12,7 @@ pub(crate) enum Value<'a> {
     /// Sent as text.
     Id(&'a dyn fmt::Display),
     Number(i64),
+    Double(f64),
     Flag(bool),
     /// A list that has only this text.
     ListOfOne(&'a str),
@@ -24,6 +25,7 @@ impl Value<'_> {
             Self::Text(text) => text.into(),
             Self::Id(id) => id.to_string().into(),
             Self::Number(number) => number.into(),
+            Self::Double(number) => number.into(),
             Self::Flag(flag) => flag.into(),
             Self::ListOfOne(text) => vec![text].into(),
         }

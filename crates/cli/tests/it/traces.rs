@@ -1,5 +1,7 @@
 //! Traces, as an OTLP receiver sees them.
 
+mod gen_ai;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
@@ -54,6 +56,8 @@ fn text(value: Option<Any>) -> String {
     match value {
         Some(Any::StringValue(text)) => text,
         Some(Any::IntValue(number)) => number.to_string(),
+        Some(Any::DoubleValue(number)) => format!("{number:?}"),
+        Some(Any::BoolValue(flag)) => flag.to_string(),
         Some(Any::ArrayValue(list)) => {
             list.values.into_iter().map(|item| text(item.value)).collect::<Vec<_>>().join(",")
         }

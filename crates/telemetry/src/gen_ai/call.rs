@@ -1,63 +1,40 @@
 //! The attributes of a model call's span.
 
-use machine::{Call, Report};
-use providers::{NO_STREAM_NOTE, Wire};
-use workflow::{Format, Task};
+use machine::{Call, EventData, Report};
+use providers::Wire;
+use serde::Deserialize;
 
 use super::{
-    CHAT,
+    CHAT, CONVERSATION_ID, Request, notes,
     provider::{TracedProvider, well_known},
 };
 use crate::attribute::{Attribute, Value};
-
-/// What a step asks of models.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Request {
-    /// An answer, with its `gen_ai.output.type` if the step asks for one.
-    Answer(Option<&'static str>),
-    Vectors,
-    /// Unknown, as a worker makes the calls.
-    Reported,
-}
-
-impl Request {
-    pub(crate) fn of(task: &Task) -> Self {
-        match task {
-            Task::Memory(_) => Self::Vectors,
-            Task::Agent(agent) => match agent.output {
-                Format::Vectors => Self::Vectors,
-                Format::Json | Format::Schema(_) => Self::Answer(Some("json")),
-                Format::Text | Format::Code | Format::Message => Self::Answer(None),
-            },
-            _ => Self::Reported,
-        }
-    }
-}
 
 /// A model call, and what is known around it.
 pub(crate) struct ModelCall<'a> {
     pub(crate) call: &'a Call,
     pub(crate) report: &'a Report,
-    pub(crate) request: Request,
+    pub(crate) request: &'a Request,
     pub(crate) role: Option<&'a str>,
+    pub(crate) conversation: Option<&'a str>,
     /// The configured provider with the name that the call has.
     pub(crate) provider: Option<&'a TracedProvider>,
-    /// Whether its attempt has ended with calls of tools.
-    pub(crate) calls_tools: bool,
+    /// The event that ends its attempt, if it is the last call with the step's request.
+    pub(crate) outcome: Option<&'a EventData>,
 }
 
 impl<'a> ModelCall<'a> {
     /// Followed by the model's name, it forms the span name.
     pub(crate) fn operation(&self) -> &'static str {
-        match (self.request, self.provider.map(|provider| provider.wire)) {
+        match (self.request, self.wire()) {
             (Request::Vectors, _) => "embeddings",
-            (Request::Answer(_), Some(Wire::Gemini)) => "generate_content",
+            (Request::Answer(_) | Request::Relayed, Some(Wire::Gemini)) => "generate_content",
             _ => CHAT,
         }
     }
 
     pub(crate) fn attributes(&self) -> Vec<Attribute<'a>> {
-        let Self { call, request, role, provider, .. } = *self;
+        let Self { call, request, role, conversation, provider, .. } = *self;
         let name = provider.and_then(|provider| provider.name).or_else(|| well_known(&call.provider));
         let mut attributes = vec![
             ("gen_ai.operation.name", Value::Text(self.operation())),
@@ -66,24 +43,46 @@ impl<'a> ModelCall<'a> {
             ("orchestra.provider", Value::Text(&call.provider)),
         ];
         attributes.extend(role.map(|role| ("gen_ai.agent.name", Value::Text(role))));
-        attributes.extend(call.failure.as_ref().map(|failure| super::error_type(&failure.code)));
+        if let Some(conversation) = conversation.filter(|_| !matches!(request, Request::Vectors)) {
+            attributes.push((CONVERSATION_ID, Value::Text(conversation)));
+        }
         let server = provider.and_then(|provider| provider.server.as_ref());
-        if let Some((host, port)) = server.filter(|_| request != Request::Reported) {
+        if let Some((host, port)) = server.filter(|_| !matches!(request, Request::Reported)) {
             attributes.push(("server.address", Value::Text(host)));
             attributes.push(("server.port", Value::Number((*port).into())));
         }
-        if let Request::Answer(output) = request {
-            attributes.extend(output.map(|output| ("gen_ai.output.type", Value::Text(output))));
-            if !call.adjustments.iter().any(|note| note == NO_STREAM_NOTE) {
+        if let Request::Answer(settings) = request {
+            attributes.append(&mut settings.attributes(call, self.wire()));
+        }
+        if matches!(request, Request::Answer(_) | Request::Relayed) {
+            if notes::is_streamed(call) {
                 attributes.push(("gen_ai.request.stream", Value::Flag(true)));
             }
-            let reason = finish_reason(call, self.calls_tools);
-            attributes.push(("gen_ai.response.finish_reasons", Value::ListOfOne(reason)));
+            if notes::has_request(call) && notes::is_compacted(call) {
+                attributes.push(("gen_ai.conversation.compacted", Value::Flag(true)));
+            }
+            if let Some(reason) = self.finish_reason() {
+                attributes.push(("gen_ai.response.finish_reasons", Value::ListOfOne(reason)));
+            }
+            if let Some((key, value)) = provider.and_then(TracedProvider::vendor_attribute) {
+                attributes.push((key, Value::Text(value)));
+            }
         }
         let counts = self.counts().into_iter();
         attributes
             .extend(counts.map(|(name, count)| (name, Value::Number(count.try_into().unwrap_or(i64::MAX)))));
         attributes
+    }
+
+    fn wire(&self) -> Option<Wire> {
+        self.provider.map(|provider| provider.wire)
+    }
+
+    fn finish_reason(&self) -> Option<&'static str> {
+        if matches!(self.request, Request::Relayed) && self.call.failure.is_none() {
+            return relayed_finish_reason(self.outcome?);
+        }
+        Some(finish_reason(self.call, matches!(self.outcome, Some(EventData::ToolsCalled { .. }))))
     }
 
     /// Cost and tokens, as far as they are known.
@@ -102,7 +101,7 @@ impl<'a> ModelCall<'a> {
             ("gen_ai.usage.input_tokens", "gen_ai.usage.output_tokens")
         };
         counts.push((input, usage.tokens_in));
-        if self.request != Request::Vectors {
+        if !matches!(self.request, Request::Vectors) {
             counts.push((output, usage.tokens_out));
         }
         let parts = [
@@ -126,21 +125,45 @@ pub(crate) fn finish_reason(call: &Call, calls_tools: bool) -> &'static str {
     }
 }
 
+/// A client's own request also completes its step with calls of tools, or at the token limit. Only the output says so,
+/// and that is out of reach if it is stored in chunks.
+fn relayed_finish_reason(outcome: &EventData) -> Option<&'static str> {
+    #[derive(Deserialize)]
+    struct Message {
+        finish_reason: String,
+    }
+    let EventData::StepCompleted { output: Some(output), .. } = outcome else { return None };
+    let message: Message = serde_json::from_slice(output).ok()?;
+    match message.finish_reason.as_str() {
+        "stop" => Some("stop"),
+        "length" => Some("length"),
+        "tool_calls" => Some("tool_call"),
+        _ => None,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use machine::{Failure, FailureClass, TokenDetails, Usage};
+    use providers::NO_STREAM_NOTE;
     use serde_json::{Value as Json, json};
+    use workflow::{Agent, Format, Task};
 
     use super::*;
 
-    fn attributes(call: &Call, request: Request, token_details: TokenDetails) -> Json {
+    fn attributes(call: &Call, request: &Request, token_details: TokenDetails) -> Json {
         let url = "https://key@generativelanguage.googleapis.com/v1beta/";
         let provider = TracedProvider::new(Wire::Gemini, url, Some("google"));
         let usage = Usage { tokens_in: 9, tokens_out: 4, cost_microusd: 7 };
         let report = &Report { usage, token_details, ..Report::default() };
         let provider = (call.provider == "main").then_some(&provider);
-        let call = ModelCall { call, report, request, role: None, provider, calls_tools: false };
+        let call =
+            ModelCall { call, report, request, role: None, conversation: None, provider, outcome: None };
         call.attributes().into_iter().map(|(name, value)| (name, value.to_json())).collect()
+    }
+
+    fn answer(output: Format) -> Request {
+        Request::new(Task::Agent(Box::new(Agent { output, ..Agent::default() })))
     }
 
     fn call(provider: &str) -> Call {
@@ -165,7 +188,7 @@ mod tests {
             "orchestra.provider": "main",
             "orchestra.cost_microusd": 7,
         });
-        assert_eq!(attributes(&call("main"), Request::Answer(Some("json")), details), expected);
+        assert_eq!(attributes(&call("main"), &answer(Format::Json), details), expected);
     }
 
     #[test]
@@ -180,12 +203,12 @@ mod tests {
             "orchestra.estimated_input_tokens": 9,
             "orchestra.estimated_output_tokens": 4,
         });
-        assert_eq!(attributes(&call("x-ai"), Request::Reported, estimated), expected);
-        let vectors = attributes(&call("own"), Request::Vectors, TokenDetails::default());
+        assert_eq!(attributes(&call("x-ai"), &Request::Reported, estimated), expected);
+        let vectors = attributes(&call("own"), &Request::Vectors, TokenDetails::default());
         assert_eq!(vectors["gen_ai.provider.name"], "own");
         assert!(vectors["gen_ai.usage.output_tokens"].is_null(), "{vectors}");
         let whole = Call { adjustments: vec![NO_STREAM_NOTE.to_owned()], ..call("own") };
-        assert!(attributes(&whole, Request::Answer(None), estimated)["gen_ai.request.stream"].is_null());
+        assert!(attributes(&whole, &answer(Format::Text), estimated)["gen_ai.request.stream"].is_null());
     }
 
     #[test]
@@ -195,9 +218,8 @@ mod tests {
         {
             let failure = Some(Failure::new(FailureClass::Permanent, code, String::new()));
             let failed = Call { failure, ..call("main") };
-            let found = attributes(&failed, Request::Answer(None), TokenDetails::default());
+            let found = attributes(&failed, &answer(Format::Text), TokenDetails::default());
             assert_eq!(found["gen_ai.response.finish_reasons"], json!([reason]));
-            assert_eq!(found["error.type"], code);
         }
     }
 }

@@ -8,7 +8,9 @@
 //! select them. For the same reason, their provider is the configured name and not the well-known one.
 
 mod call;
+mod notes;
 mod provider;
+mod request;
 
 use prometheus_client::{
     encoding::EncodeLabelSet,
@@ -18,8 +20,12 @@ use prometheus_client::{
 use providers::{FinishedCall, FinishedEmbedding, Link};
 use sla::metrics::Registry;
 
-pub(crate) use self::call::{ModelCall, Request, finish_reason};
 pub use self::provider::TracedProvider;
+pub(crate) use self::{
+    call::{ModelCall, finish_reason},
+    notes::has_request,
+    request::Request,
+};
 use crate::attribute::{Attribute, Value};
 
 /// Operation name of a model call.
@@ -30,10 +36,22 @@ pub(crate) const INVOKE_WORKFLOW: &str = "invoke_workflow";
 pub(crate) const SYSTEM_INSTRUCTIONS: &str = "gen_ai.system_instructions";
 pub(crate) const INPUT_MESSAGES: &str = "gen_ai.input.messages";
 pub(crate) const OUTPUT_MESSAGES: &str = "gen_ai.output.messages";
+/// The name of the conversation that a session belongs to. The conventions want no substitute for it.
+const CONVERSATION_ID: &str = "gen_ai.conversation.id";
 
 /// Attributes of a session's span.
-pub(crate) fn session_attributes(workflow: &str) -> [Attribute<'_>; 2] {
-    [("gen_ai.operation.name", Value::Text(INVOKE_WORKFLOW)), ("gen_ai.agent.name", Value::Text(workflow))]
+pub(crate) fn session_attributes<'a>(
+    workflow: &'a str,
+    description: Option<&'a str>,
+    conversation: Option<&'a str>,
+) -> impl Iterator<Item = Attribute<'a>> {
+    let texts = [
+        ("gen_ai.operation.name", Some(INVOKE_WORKFLOW)),
+        ("gen_ai.agent.name", Some(workflow)),
+        ("gen_ai.agent.description", description),
+        (CONVERSATION_ID, conversation),
+    ];
+    texts.into_iter().filter_map(|(name, text)| Some((name, Value::Text(text?))))
 }
 
 /// The attribute of a span whose operation has failed with this code.
@@ -180,9 +198,7 @@ mod tests {
 
     #[test]
     fn spans_have_the_names_that_replace_earlier_ones() {
-        assert_eq!(
-            session_attributes("w").map(|(name, _)| name),
-            ["gen_ai.operation.name", "gen_ai.agent.name"]
-        );
+        let names: Vec<&str> = session_attributes("w", None, None).map(|(name, _)| name).collect();
+        assert_eq!(names, ["gen_ai.operation.name", "gen_ai.agent.name"]);
     }
 }

@@ -55,6 +55,18 @@ impl TracedProvider {
         let port = url.as_ref().and_then(Url::port_or_known_default);
         Self { name, server: port.map(|port| (host.to_owned(), port)), wire }
     }
+
+    /// Name and value of what the conventions for its vendor add to a call for an answer.
+    pub(super) fn vendor_attribute(&self) -> Option<(&'static str, &'static str)> {
+        match (self.name?, self.wire) {
+            ("openai", Wire::OpenAi) => Some(("openai.api.type", "chat_completions")),
+            ("openai", Wire::Responses) => Some(("openai.api.type", "responses")),
+            ("azure.ai.inference", _) => {
+                Some(("azure.resource_provider.namespace", "Microsoft.CognitiveServices"))
+            }
+            _ => None,
+        }
+    }
 }
 
 /// The well-known name of a vendor. A worker may follow its id with a dot and the name of an API.
@@ -91,5 +103,19 @@ mod tests {
         }
         let reported = ["openai.chat", "azure.ai.inference", "own"].map(well_known);
         assert_eq!(reported, [Some("openai"), Some("azure.ai.inference"), None]);
+    }
+
+    #[test]
+    fn only_a_vendor_itself_has_its_attributes() {
+        let azure = ("azure.resource_provider.namespace", "Microsoft.CognitiveServices");
+        for (wire, vendor, expected) in [
+            (Wire::OpenAi, "openai", Some(("openai.api.type", "chat_completions"))),
+            (Wire::Responses, "openai", Some(("openai.api.type", "responses"))),
+            (Wire::OpenAi, "azure", Some(azure)),
+            (Wire::OpenAi, "groq", None),
+        ] {
+            let provider = TracedProvider::new(wire, "http://proxy/models", Some(vendor));
+            assert_eq!(provider.vendor_attribute(), expected, "{vendor}");
+        }
     }
 }

@@ -14,18 +14,13 @@ use serde_json::{Value as Json, json};
 
 use crate::{
     attribute::{Attribute, Value},
-    gen_ai,
+    gen_ai::{self, has_request},
 };
 
 /// Maximum size of an attribute, in bytes. A full batch and one more span with all three stay below 1 MiB.
 const ATTRIBUTE_BYTES_MAX: usize = 64 << 10;
 /// Sizes to which texts are shortened, in bytes. The first with which the attribute fits is taken.
 const TEXT_BYTES_MAX: [usize; 4] = [16 << 10, 4 << 10, 1 << 10, 128];
-
-/// Whether a call has sent the step's request, and not a trivial one in its place.
-pub(super) fn has_request(call: &Call) -> bool {
-    !call.adjustments.iter().any(|note| note == providers::PROBE_NOTE)
-}
 
 /// The JSON of the attributes of an attempt's calls.
 #[derive(Debug, Default)]

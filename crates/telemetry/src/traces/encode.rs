@@ -10,7 +10,7 @@ use bytes::BufMut as _;
 use opentelemetry::InstrumentationScope;
 use opentelemetry_proto::tonic::trace::v1::status::StatusCode;
 use opentelemetry_sdk::Resource;
-use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, int32, int64};
+use prost::encoding::{WireType, double, encode_key, encode_varint, encoded_len_varint, int32, int64};
 
 use super::Span;
 use crate::attribute::{Attribute, Value};
@@ -87,6 +87,7 @@ fn attribute(out: &mut Vec<u8>, field: u8, (key, value): Attribute<'_>) {
             // Writing to a vector cannot fail.
             Value::Id(id) => message(out, 1, |out| drop(write!(out, "{id}"))),
             Value::Number(number) => int64::encode(3, &number, out),
+            Value::Double(number) => double::encode(4, &number, out),
             Value::Flag(flag) => out.extend_from_slice(&[tag(2, WireType::Varint), flag.into()]),
             Value::ListOfOne(text) => {
                 message(out, 5, |out| message(out, 1, |out| bytes(out, 1, text.as_bytes())));
@@ -160,6 +161,7 @@ mod tests {
         let value = prop_oneof![
             text().prop_map(SdkValue::from),
             any::<i64>().prop_map(SdkValue::from),
+            (-2.0..2.0f64).prop_map(SdkValue::from),
             any::<bool>().prop_map(SdkValue::from),
             text().prop_map(|text| SdkValue::Array(Array::String(vec![text.into()]))),
         ];
@@ -199,6 +201,7 @@ mod tests {
         let attributes = data.attributes.iter().enumerate().map(|(number, KeyValue { key, value, .. })| {
             let value = match value {
                 SdkValue::I64(value) => Value::Number(*value),
+                SdkValue::F64(value) => Value::Double(*value),
                 SdkValue::Bool(value) => Value::Flag(*value),
                 SdkValue::Array(Array::String(texts)) => Value::ListOfOne(texts[0].as_str()),
                 SdkValue::String(value) if number % 2 == 0 => Value::Text(value.as_str()),

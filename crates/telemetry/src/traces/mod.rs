@@ -7,6 +7,7 @@
 //! spans of different nodes form one trace, whoever leads.
 
 mod content;
+mod descriptions;
 mod encode;
 mod export;
 mod grpc;
@@ -31,10 +32,11 @@ use machine::{Event, EventData, Failure, Node, NodeKind, ObservedSession, Report
 use opentelemetry_proto::tonic::trace::v1::span::SpanKind;
 use parking_lot::{Mutex, RwLock};
 use providers::Redactor;
+use tokio::runtime::Handle;
 use workflow::Spec;
 
 pub use self::options::{ClientFlag, SpanNames, TraceExport, TraceProtocol};
-use self::{content::Content, export::Exporter, queue::Queue, span::Span};
+use self::{content::Content, descriptions::Descriptions, export::Exporter, queue::Queue, span::Span};
 pub use crate::gen_ai::TracedProvider;
 use crate::{
     attribute::Value,
@@ -64,6 +66,7 @@ pub struct Traces {
     content: Option<Redactor>,
     /// What the nodes of recent workflows ask of models, by definition and node.
     requests: Mutex<HashMap<(Digest, u16), Request>>,
+    descriptions: Descriptions,
     providers: BTreeMap<String, TracedProvider>,
     started: OnceLock<Started>,
 }
@@ -119,6 +122,7 @@ impl Traces {
             client_flag: config.client_flag,
             content: config.content.then(|| redactor.clone()),
             requests: Mutex::default(),
+            descriptions: Descriptions::new(Handle::current()),
             providers: BTreeMap::new(),
             started: OnceLock::new(),
         })
@@ -159,7 +163,7 @@ impl Traces {
         // Random, because many requests may be about one session.
         let context = root.child(REQUEST, &[from.0, rand::random()]);
         let failed = failed.then(|| status.to_string());
-        self.queue.push(&Span {
+        self.push(&Span {
             name,
             kind: SpanKind::Server,
             context,
@@ -169,6 +173,14 @@ impl Traces {
             attributes: &[("orchestra.session", Value::Id(&session)), (attribute, Value::Number(status))],
             failed: failed.as_deref(),
         });
+    }
+
+    /// Exports a span that may have failed. If so, the code of its failure becomes an attribute.
+    fn push(&self, span: &Span<'_>) {
+        let Some(code) = span.failed else { return self.queue.push(span) };
+        let mut attributes = span.attributes.to_vec();
+        attributes.push(gen_ai::error_type(code));
+        self.queue.push(&Span { attributes: &attributes, ..*span });
     }
 
     /// Whether the spans of a trace are exported.
@@ -226,6 +238,10 @@ impl Traces {
             self.work(session, (step, parent, root), (started_at, event), what);
         }
         self.commit(started, &started.replica(session.session.shard()), (session.session, event), parent);
+        // Also at the end, for the next session: another node may have led at the start.
+        if matches!(event.data, EventData::SessionStarted { .. }) || event.data.ends_session() {
+            self.descriptions.prefetch(session.definition);
+        }
         if event.data.ends_session() {
             self.ended(session, event, (root, given));
         }
@@ -268,25 +284,26 @@ impl Traces {
             _ => None,
         };
         let workflow = &session.row.workflow;
-        let [operation, workflow_name] = gen_ai::session_attributes(workflow);
-        let of_failure = [
+        let description = self.descriptions.get(session.definition);
+        let mut attributes = vec![
             ("orchestra.session", Value::Id(&session.session)),
             ("orchestra.workflow", Value::Text(workflow)),
             ("orchestra.tenant", Value::Text(&session.row.tenant)),
             ("orchestra.outcome", Value::Text(event.data.kind())),
-            operation,
-            workflow_name,
-            gen_ai::error_type(failed.unwrap_or_default()),
         ];
-        let [of_success @ .., _error] = &of_failure;
-        self.queue.push(&Span {
+        attributes.extend(gen_ai::session_attributes(
+            workflow,
+            description.as_deref(),
+            session.row.conversation(),
+        ));
+        self.push(&Span {
             name: &[gen_ai::INVOKE_WORKFLOW, " ", workflow],
             kind: SpanKind::Internal,
             context: root,
             parent: given.map_or(0, |given| given.span),
             from: session.row.created_at,
             to: event.at,
-            attributes: if failed.is_some() { &of_failure } else { of_success },
+            attributes: &attributes,
             failed,
         });
     }
@@ -315,14 +332,19 @@ impl Traces {
             ("messaging.destination.name", Value::Text(queue.unwrap_or_default())),
         ];
         let [of_step @ .., _destination] = &of_task;
-        self.queue.push(&Span {
+        self.push(&Span {
             attributes: if queue.is_some() { &of_task } else { of_step },
             failed: failure.map(|failure| failure.code.as_str()),
             ..Span::within(parent, context, &name, (from, event.at))
         });
         if let Some(report) = report.filter(|report| !report.calls.is_empty()) {
             let request = self.request((session.definition.hash, step.node), node);
-            self.calls(context, (from, &event.data), report, (request, node.role.as_deref()));
+            self.calls(
+                context,
+                (from, &event.data),
+                report,
+                (&request, node.role.as_deref(), session.row.conversation()),
+            );
         }
     }
 
@@ -332,20 +354,20 @@ impl Traces {
         step: TraceContext,
         (mut from, event): (Timestamp, &EventData),
         report: &Report,
-        (request, role): (Request, Option<&str>),
+        (request, role, conversation): (&Request, Option<&str>, Option<&str>),
     ) {
         let content = self.content.as_ref().and_then(|redactor| Content::of(event, redactor));
-        let last = report.calls.iter().rposition(content::has_request);
+        let last = report.calls.iter().rposition(gen_ai::has_request);
         for (number, call) in report.calls.iter().enumerate() {
             let to = from.plus_millis(call.latency_ms);
             let provider = self.providers.get(&call.provider);
-            let calls_tools = last == Some(number) && matches!(event, EventData::ToolsCalled { .. });
-            let described = ModelCall { call, report, request, role, provider, calls_tools };
+            let outcome = (last == Some(number)).then_some(event);
+            let described = ModelCall { call, report, request, role, conversation, provider, outcome };
             let mut attributes = described.attributes();
-            if let Some(content) = content.as_ref().filter(|_| content::has_request(call)) {
+            if let Some(content) = content.as_ref().filter(|_| gen_ai::has_request(call)) {
                 attributes.extend(content.attributes(last == Some(number)));
             }
-            self.queue.push(&Span {
+            self.push(&Span {
                 name: &[described.operation(), " ", &call.model],
                 kind: SpanKind::Client,
                 context: step.child(CALL, &[number as u64]),
@@ -365,8 +387,8 @@ impl Traces {
         if requests.len() >= REQUESTS_MAX {
             requests.clear();
         }
-        let parse = || Spec::parse(&node.spec).map_or(Request::Reported, |spec| Request::of(&spec.task));
-        *requests.entry(key).or_insert_with(parse)
+        let parse = || Spec::parse(&node.spec).map_or(Request::Reported, |spec| Request::new(spec.task));
+        requests.entry(key).or_insert_with(parse).clone()
     }
 }
 

@@ -1,4 +1,4 @@
-//! Spans on their way to the encoder. They borrow their strings, so that only those of model calls allocate.
+//! Spans on their way to the encoder. They borrow their strings, so that the frequent ones allocate nothing.
 
 use ids::{Timestamp, TraceContext};
 use opentelemetry_proto::tonic::trace::v1::span::SpanKind;
