@@ -18,6 +18,10 @@ use crate::{decoding::Account, scope, state::Gateway};
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct TracedSession(pub(crate) SessionId, pub(crate) Option<TraceContext>);
 
+/// Marks the first message of a batch, whose request has counted towards the rate limits in its place.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Prepaid;
+
 /// Marks a response that waited for a session, and says since when. What follows depends on the session, so neither its
 /// duration nor its outcome says anything about the API.
 #[derive(Debug, Clone, Copy)]
@@ -119,9 +123,11 @@ impl Admission {
     ) -> Result<()> {
         if self.surface == Surface::Api {
             refuse_region(request.headers())?;
-            let buckets = gateway.limits.take(address, self.tenant());
-            if let Some(refusal) = self.buckets.insert(buckets).refusal() {
-                return Err(refusal);
+            if request.extensions().get::<Prepaid>().is_none() {
+                let buckets = gateway.limits.take(address, self.tenant());
+                if let Some(refusal) = self.buckets.insert(buckets).refusal() {
+                    return Err(refusal);
+                }
             }
         }
         if self.needs_token {

@@ -55,5 +55,5 @@ mod transit;
 mod uploads;
 
 pub use metrics::metric_families;
-pub use options::{Options, RegionOptions};
+pub use options::{Options, RegionOptions, ServeMcpBatch};
 pub use serve::{RegionRouter, StartError};

@@ -2,9 +2,15 @@
 
 use std::{net::SocketAddr, path::PathBuf};
 
+use axum::{Router, http::request::Parts, response::Response};
+use bytes::Bytes;
 use edge::ConnectionLimits;
+use futures_util::future::BoxFuture;
 use ids::{RegionId, Timestamp};
 use reqwest::{Url, header::HeaderValue};
+
+/// Answers a batch of MCP messages, given the routes that answer a single one.
+pub type ServeMcpBatch = fn(Router, Parts, Bytes) -> BoxFuture<'static, Response>;
 
 /// The settings of a router.
 #[derive(Debug, Clone)]
@@ -44,6 +50,8 @@ pub struct Options {
     pub cors: Option<edge::Cors>,
     /// Reads the wall clock, which assigns response times to the windows of the service level.
     pub clock: fn() -> Timestamp,
+    /// Splits and joins a batch as a node does. A router itself knows only where each message belongs.
+    pub serve_mcp_batch: ServeMcpBatch,
 }
 
 /// A region, and the nodes that hold its sessions.

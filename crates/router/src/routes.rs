@@ -48,6 +48,7 @@ pub(crate) fn routes(shared: Arc<Shared>, edge: Edge, secret: Option<HeaderValue
             Operation::GetAgentCard | Operation::GetMcpMetadata => {
                 on(method, discover).layer(Extension((edge.clone(), operation)))
             }
+            Operation::ServeMcp => on(method, serve_mcp),
             _ => on(method, move |router, request| forward(router, operation, request)),
         };
         http = http.route(route.path, own_handler(operation, &route).unwrap_or_else(forwarded));
@@ -150,6 +151,18 @@ async fn start_batch(State(router): State<Arc<Shared>>, request: Request) -> Res
     // Only nodes know the workflows.
     let declared_lock = |_, _| std::future::ready(None);
     Ok(batch::start_all(&batch, Ok(body), declared_lock, start_one).await.into_response())
+}
+
+/// Forwards a message of MCP, or each message of a batch to its own region.
+async fn serve_mcp(State(router): State<Arc<Shared>>, request: Request) -> Result<Response, ApiError> {
+    let (parts, body) = request.into_parts();
+    let (body, _reservation) = uploads::receive(&router, Operation::ServeMcp, &parts.headers, body).await?;
+    if !body.trim_ascii_start().starts_with(b"[") {
+        return answer(&router, parts, body).await;
+    }
+    let serve_batch = router.serve_mcp_batch;
+    let forward_one = move |request: Request| forward(State(router), Operation::ServeMcp, request);
+    Ok(serve_batch(Router::new().fallback(forward_one), parts, body).await)
 }
 
 /// Handles any gRPC call.

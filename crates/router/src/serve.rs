@@ -112,6 +112,7 @@ impl RegionRouter {
             metrics: Metrics::new(),
             latency,
             clock: options.clock,
+            serve_mcp_batch: options.serve_mcp_batch,
             stopping: stopping.clone(),
         });
         let edge = Edge::new(&options.hosts, "").behind(options.proxies.clone()).open_to(options.cors);

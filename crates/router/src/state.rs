@@ -24,6 +24,7 @@ use crate::{
     forward::{ELECTION_TIMEOUT, Outgoing, RETRY_TIMEOUT, is_success, is_unavailable},
     latency::Latency,
     metrics::Metrics,
+    options::ServeMcpBatch,
     plan::Transport,
     regions::Region,
     topology::{Scope, Topology},
@@ -48,6 +49,7 @@ pub(crate) struct Shared {
     pub(crate) metrics: Metrics,
     pub(crate) latency: Arc<Latency>,
     pub(crate) clock: fn() -> ids::Timestamp,
+    pub(crate) serve_mcp_batch: ServeMcpBatch,
     /// Becomes true when the router stops.
     pub(crate) stopping: watch::Receiver<bool>,
 }

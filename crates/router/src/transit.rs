@@ -144,6 +144,7 @@ mod tests {
             proxies: edge::Proxies::default(),
             cors: None,
             clock: ids::Timestamp::default,
+            serve_mcp_batch: |_, _, _| unreachable!("the tests send no batch"),
         };
         RegionRouter::start(options).await.unwrap()
     }

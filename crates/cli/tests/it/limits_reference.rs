@@ -242,6 +242,7 @@ fn agents() -> Vec<Row> {
             "a body of 64 MiB; 512 tools; an answer of 1 MiB; 2,048 texts to embed; an hour",
         ),
         row("messages in such a call of a model role, which has to be decoded", "about 100,000 short ones"),
+        row("batch at the MCP server", "64 messages, 1 MiB"),
         row("value in an approval's form at the MCP server", "64 KiB"),
         row("result of a tool of the MCP server; a larger one is named by its URL", "8 MiB"),
     ]

@@ -58,6 +58,7 @@ mod limits_reference;
 mod lists;
 mod logs;
 mod mcp;
+mod mcp_batches;
 mod memory;
 mod memory_documents;
 mod metrics_reference;

@@ -51,7 +51,10 @@ use axum::{
 };
 use edge::{Body, Json, parse};
 
-pub use self::routes::{metrics_only, routes};
+pub use self::{
+    mcp::serve_batch as serve_mcp_batch,
+    routes::{metrics_only, routes},
+};
 use crate::pipeline;
 
 /// Tells proxies to forward a stream without buffering. nginx would hold it back until a page is full.

@@ -143,6 +143,7 @@ impl Router {
             proxies: self.http.proxies(),
             cors: self.http.allowed_pages(),
             clock: || SystemClock.wall(),
+            serve_mcp_batch: gateway::http::serve_mcp_batch,
         })
     }
 

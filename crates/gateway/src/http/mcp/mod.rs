@@ -7,6 +7,7 @@
 //!   stands for.
 
 mod approvals;
+mod batch;
 mod call;
 mod exchange;
 mod large;
@@ -18,15 +19,20 @@ mod tools;
 
 use std::sync::Arc;
 
+use api::Operation;
 use axum::{
+    Router,
     extract::{ConnectInfo, State},
     http::{StatusCode, request::Parts},
+    middleware::from_fn_with_state,
     response::{IntoResponse as _, Response},
+    routing::on,
 };
 use edge::{Endpoints, parse_with_value_at};
 use serde_json::{Value, json};
 use workflow::payload::Payload;
 
+pub use self::batch::serve_batch;
 pub(super) use self::metadata::metadata;
 use self::{
     exchange::Exchange,
@@ -35,8 +41,10 @@ use self::{
 use super::{
     Body, Caller, Json,
     json_rpc::{Error, Message},
+    middleware::admit_and_measure,
+    routes::from_table,
 };
-use crate::state::Gateway;
+use crate::{decoding, state::Gateway};
 
 pub(super) async fn serve(
     State(gateway): State<Arc<Gateway>>,
@@ -45,12 +53,19 @@ pub(super) async fn serve(
     request: Parts,
     body: Body,
 ) -> Response {
-    let parsed = parse_with_value_at(body, api::mcp::value_path).map_err(Error::unreadable);
-    let ((id, message), value) =
-        match parsed.and_then(|(message, value)| Ok((Message::read(message)?, value))) {
-            Ok(read) => read,
-            Err(error) => return error.response(&Value::Null),
-        };
+    let body = match body {
+        Ok(list) if list.trim_ascii_start().starts_with(b"[") => {
+            let answering = serve_batch(message_routes(gateway), request, list);
+            // Each message is charged as a request of its own.
+            decoding::release();
+            return answering.await;
+        }
+        body => body,
+    };
+    let ((id, message), value) = match read(body) {
+        Ok(read) => read,
+        Err(error) => return error.response(&Value::Null),
+    };
     let client = match Client::new(&request.headers, &message) {
         Ok(client) => client,
         Err(error) => return error.response(&id),
@@ -58,6 +73,19 @@ pub(super) async fn serve(
     let address = gateway.edge.client(endpoints.client.ip(), &request.headers);
     let exchange = Exchange { gateway, caller, address, request, client, id: id.clone() };
     Box::pin(answer(exchange, message, value)).await.unwrap_or_else(|error| error.response(&id))
+}
+
+/// The routes through which the messages of a batch are admitted and answered.
+fn message_routes(gateway: Arc<Gateway>) -> Router {
+    let routes: Router<Arc<Gateway>> =
+        from_table(|operation, _, method| (operation == Operation::ServeMcp).then(|| on(method, serve)));
+    routes.layer(from_fn_with_state(Arc::clone(&gateway), admit_and_measure)).with_state(gateway)
+}
+
+/// Reads a message with its id, and the large value of a call apart.
+fn read(body: Body) -> Result<((Value, Message), Option<Payload>), Error> {
+    let (message, value) = parse_with_value_at(body, api::mcp::value_path).map_err(Error::unreadable)?;
+    Ok((Message::read(message)?, value))
 }
 
 /// `value` is the large value of a call, for which the message has a placeholder.

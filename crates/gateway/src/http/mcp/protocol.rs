@@ -5,12 +5,12 @@ use axum::http::{HeaderMap, StatusCode};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde_json::{Value, json};
 
-use crate::http::json_rpc::{Error, INVALID_PARAMS, Message};
+use crate::http::json_rpc::{Error, INVALID_PARAMS, INVALID_REQUEST, Message};
 
 const STATELESS: &str = "2026-07-28";
-/// The revisions with a handshake, newest first. They agree in all that this server does: it refuses
-/// batches, which only the oldest has.
-const WITH_HANDSHAKE: [&str; 3] = ["2025-11-25", "2025-06-18", "2025-03-26"];
+const WITH_BATCHES: &str = "2025-03-26";
+/// The revisions with a handshake, newest first. Apart from batches, they agree in all that this server does.
+const WITH_HANDSHAKE: [&str; 3] = ["2025-11-25", "2025-06-18", WITH_BATCHES];
 const TASKS: &str = "io.modelcontextprotocol/tasks";
 pub(super) const SESSION_HEADER: &str = "mcp-session-id";
 /// Begins the session id of a client that shows forms. The id is all that a node needs to remember of a handshake.
@@ -87,6 +87,17 @@ impl Client {
         let missing = || Error::refused(MISSING_CAPABILITY, format!("the client has not declared {TASKS}"));
         self.has_tasks.then_some(()).ok_or_else(|| missing().with_data(data()))
     }
+}
+
+/// Refuses a batch in a revision that has none. A client that names no revision speaks the one that has them.
+pub(super) fn check_batch(headers: &HeaderMap) -> Result<(), Error> {
+    let version = headers.get("mcp-protocol-version");
+    if version.is_none_or(|version| version.as_bytes().trim_ascii() == WITH_BATCHES.as_bytes()) {
+        return Ok(());
+    }
+    let detail =
+        format!("MCP-Protocol-Version: only revision {WITH_BATCHES} has batches; send each message alone");
+    Err(Error::refused(INVALID_REQUEST, detail))
 }
 
 fn compare(name: &str, in_header: Option<&str>, in_body: Option<&str>) -> Result<(), Error> {
