@@ -32,6 +32,17 @@ pub(crate) enum Failure {
     Replica { host: String, port: u16 },
 }
 
+impl Failure {
+    /// Whether the server lacks a command, or does not let the user run it. A new connection would change neither.
+    pub(crate) fn is_denial(&self) -> bool {
+        let Self::Redis(error) = self else { return false };
+        let words = describe(error);
+        ["NOPERM", "ERR unknown command", "ERR ACL failure in script"]
+            .iter()
+            .any(|start| words.starts_with(*start))
+    }
+}
+
 /// The server's own words, if it has answered.
 fn describe(error: &RedisError) -> String {
     let refusals = error.clone().into_server_errors();

@@ -64,7 +64,7 @@ impl Foreign {
     ///
     /// Redis has failed.
     pub async fn items(&mut self, key: &str) -> Result<Vec<Vec<u8>>, String> {
-        self.run(redis::pipe().lrange(key, 0, -1)).await
+        self.run(redis::pipe().lrange(key, 0, -1)).await.map_err(|error| format!("the list `{key}`: {error}"))
     }
 
     /// The fields of a hash.
@@ -73,6 +73,6 @@ impl Foreign {
     ///
     /// Redis has failed.
     pub async fn fields(&mut self, key: &str) -> Result<BTreeMap<String, Vec<u8>>, String> {
-        self.run(redis::pipe().hgetall(key)).await
+        self.run(redis::pipe().hgetall(key)).await.map_err(|error| format!("the hash `{key}`: {error}"))
     }
 }

@@ -41,6 +41,8 @@ const CHECKS_PER_INFO: u32 = 15;
 /// Number of missing responses in a row after which a connection is replaced. The client library never replaces one
 /// by itself: its cluster client stays with a server that hangs, even after that was replaced in the cluster.
 const TIMEOUTS_MAX: u32 = 3;
+/// The key with which vector sets are tried. It never exists.
+const VECTORS_PROBE: &str = "orchestra:probe:vectors";
 
 /// The connection, or why there is none.
 pub(crate) type State = Result<Connection, String>;
@@ -80,7 +82,7 @@ struct Health {
     /// Tells the keeper to replace the connection, and why.
     failed: mpsc::Sender<String>,
     info: Mutex<Info>,
-    /// The server's refusal, if the user may not use vector sets.
+    /// The server's refusal, if it lacks or forbids a command that vector sets need.
     vectors_denied: OnceLock<String>,
 }
 
@@ -142,26 +144,51 @@ impl Connection {
         };
         let connection = Self { wire, health: Arc::new(health) };
         connection.update_info(options.timeout).await;
+        // Many users may not run `INFO`. A search would not tell either: a server without vector sets quotes the vector
+        // in its error, which the client library then cannot read.
+        if connection.info().version.is_empty() {
+            let mut query = redis::pipe();
+            query.cmd("VCARD").arg(VECTORS_PROBE);
+            connection.run_on_vectors::<Value>(&query, options.timeout).await;
+        }
         Ok((connection, failure))
     }
 
     /// Runs commands on one server. In a cluster, they must have the same key. Any error ends the connection: the next
     /// one is only used once the probe works.
     pub(crate) async fn run<T: FromRedisValue>(&self, commands: &Pipeline, timeout: Duration) -> Option<T> {
-        let Self { wire, health } = self;
-        match within(timeout, wire.clone().run(commands)).await {
+        let response = within(timeout, self.wire.clone().run(commands)).await;
+        self.record(response)
+    }
+
+    /// Like [`Self::run`], for commands that only vector sets need. The connection outlasts their denial.
+    pub(crate) async fn run_on_vectors<T: FromRedisValue>(
+        &self,
+        commands: &Pipeline,
+        timeout: Duration,
+    ) -> Option<T> {
+        let response = within(timeout, self.wire.clone().run(commands)).await;
+        if let Err(error) = &response
+            && error.is_denial()
+        {
+            if self.health.vectors_denied.set(error.to_string()).is_ok() {
+                tracing::warn!(%error, "Redis allows no vector sets, so each node keeps its vectors");
+            }
+            return None;
+        }
+        self.record(response)
+    }
+
+    /// Takes note of what a response says about the connection.
+    fn record<T>(&self, response: Result<T, Failure>) -> Option<T> {
+        let health = &self.health;
+        match response {
             Ok(value) => {
                 health.timeouts.store(0, Ordering::Relaxed);
                 return Some(value);
             }
             Err(Failure::Timeout(_))
                 if health.timeouts.fetch_add(1, Ordering::Relaxed) + 1 < TIMEOUTS_MAX => {}
-            // The probe has run all other commands.
-            Err(Failure::Redis(error)) if error.code() == Some("NOPERM") => {
-                let error = Failure::Redis(error);
-                tracing::warn!(%error, "Redis allows no vector sets, so each node keeps its vectors");
-                health.vectors_denied.get_or_init(|| error.to_string());
-            }
             // A full channel means that it has already failed.
             Err(error) => drop(health.failed.try_send(error.to_string())),
         }
@@ -169,9 +196,7 @@ impl Connection {
     }
 
     pub(crate) fn info(&self) -> Info {
-        let mut info = self.health.info.lock().clone();
-        info.has_vectors &= self.vectors_denied().is_none();
-        info
+        self.health.info.lock().clone()
     }
 
     pub(crate) fn vectors_denied(&self) -> Option<&str> {

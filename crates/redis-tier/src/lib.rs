@@ -1,8 +1,8 @@
 //! Redis as storage that nodes share, and may lose at any moment.
 //!
 //! [`Redis::start`] returns at once and keeps a connection in the background. While there is none, values are not
-//! found and not stored, and nobody waits. Any error, or three missing responses, end a connection. The next one is
-//! used once it has run the commands that it is needed for.
+//! found and not stored, and nobody waits. Three missing responses end a connection, as does any error but a denial
+//! of vector sets. The next one is used once it has run the commands that it is needed for.
 //!
 //! - **Invariant:** no call takes longer than its deadline, whatever Redis does.
 //! - **Not here:** what the values mean.
@@ -170,7 +170,11 @@ impl Redis {
         let dropped = self.dropped.load(Ordering::Relaxed);
         let state = [&self.reads, &self.write_link].map(|link| link.0.borrow().clone());
         match state {
-            [Ok(connection), Ok(_)] => Status { error: None, info: connection.info(), dropped },
+            [Ok(connection), Ok(_)] => {
+                let mut info = connection.info();
+                info.has_vectors &= !self.lacks_vectors();
+                Status { error: None, info, dropped }
+            }
             [Err(error), _] | [_, Err(error)] => {
                 Status { error: Some(error), info: Info::default(), dropped }
             }

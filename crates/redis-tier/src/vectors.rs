@@ -8,7 +8,7 @@ use std::{collections::HashSet, time::Duration};
 
 use redis::Pipeline;
 
-use crate::Redis;
+use crate::{Info, Redis};
 
 /// Deadline for a search. Its callers have waited longer for the vector of their text.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(1);
@@ -56,32 +56,31 @@ pub struct Nearest {
 }
 
 impl Redis {
-    /// Whether there is a connection to a Redis without vector sets.
+    /// Whether there is a connection to a Redis without vector sets, or whose user may not read or write them.
     #[must_use]
     pub fn lacks_vectors(&self) -> bool {
-        let info = self.reads.connection().map(|connection| connection.info());
-        // The version is empty until the server has responded to `INFO`.
-        info.is_some_and(|info| !info.version.is_empty() && !info.has_vectors)
+        self.why_no_vectors().is_some()
     }
 
     /// Why vector sets cannot be used, if [`Redis::lacks_vectors`].
     #[must_use]
     pub fn why_no_vectors(&self) -> Option<String> {
-        let connection = self.reads.connection().filter(|_| self.lacks_vectors())?;
-        Some(match connection.vectors_denied() {
-            Some(refusal) => format!("Redis does not allow vector sets: {refusal}"),
-            None => {
-                let version = connection.info().version;
-                format!("the server has version {version} and no vector sets, which came with Redis 8")
-            }
-        })
+        let (reads, writes) = (self.reads.connection()?, self.write_link.connection());
+        if let Some(refusal) = reads.vectors_denied().or_else(|| writes.as_ref()?.vectors_denied()) {
+            return Some(format!("Redis does not allow vector sets: {refusal}"));
+        }
+        let Info { version, has_vectors, .. } = reads.info();
+        // The version is empty until the server has responded to `INFO`.
+        (!version.is_empty() && !has_vectors)
+            .then(|| format!("the server has version {version} and no vector sets, which came with Redis 8"))
     }
 
     /// Up to where a set is complete. `None` if Redis does not respond in time.
     pub async fn vectors_position(&self, set: &str) -> Option<Position> {
         let mut commands = redis::pipe();
         commands.cmd("VGETATTR").arg(set).arg(POSITION);
-        let (attribute,): (Option<String>,) = self.reads.connection()?.run(&commands, SEARCH_TIMEOUT).await?;
+        let (attribute,): (Option<String>,) =
+            self.reads.connection()?.run_on_vectors(&commands, SEARCH_TIMEOUT).await?;
         Some(Position::parse(attribute.as_deref()).unwrap_or_default())
     }
 
@@ -93,11 +92,18 @@ impl Redis {
         // One more, as the position may be among them.
         commands.cmd("VSIM").arg(set).arg("FP32").arg(bytes(vector)).arg("COUNT").arg(count + 1);
         commands.arg("EF").arg(EFFORT_MIN.max(count * 2));
+        // Redis may evict the set before any command, and then finds nothing without an error.
+        commands.cmd("VGETATTR").arg(set).arg(POSITION);
         commands.cmd("EXPIRE").arg(set).arg(KEPT_SECONDS).ignore();
-        let (attribute, found): (Option<String>, Vec<String>) =
-            self.reads.connection()?.run(&commands, SEARCH_TIMEOUT).await?;
+        let (before, found, after): (Option<String>, Vec<String>, Option<String>) =
+            self.reads.connection()?.run_on_vectors(&commands, SEARCH_TIMEOUT).await?;
+        let [before, after] =
+            [before, after].map(|attribute| Position::parse(attribute.as_deref()).unwrap_or_default());
+        if before.set != after.set {
+            return Some(Nearest::default());
+        }
         let numbers = found.iter().filter_map(|number| number.parse().ok()).collect();
-        Some(Nearest { numbers, position: Position::parse(attribute.as_deref()).unwrap_or_default() })
+        Some(Nearest { numbers, position: before })
     }
 
     /// Returns the position of a set. Creates the set if it does not exist, and creates it anew if it has more than
@@ -106,7 +112,8 @@ impl Redis {
         let connection = self.write_link.connection()?;
         let mut commands = redis::pipe();
         commands.cmd("VGETATTR").arg(set).arg(POSITION).cmd("VCARD").arg(set);
-        let (attribute, len): (Option<String>, usize) = connection.run(&commands, EXTEND_TIMEOUT).await?;
+        let (attribute, len): (Option<String>, usize) =
+            connection.run_on_vectors(&commands, EXTEND_TIMEOUT).await?;
         if let Some(position) = Position::parse(attribute.as_deref()).filter(|_| len <= len_max) {
             return Some(position);
         }
@@ -116,7 +123,7 @@ impl Redis {
         add(&mut commands, set, POSITION, vector);
         commands.arg("SETATTR").arg(position.attribute()).ignore();
         commands.cmd("EXPIRE").arg(set).arg(KEPT_SECONDS).ignore();
-        connection.run::<()>(&commands, EXTEND_TIMEOUT).await?;
+        connection.run_on_vectors::<()>(&commands, EXTEND_TIMEOUT).await?;
         Some(position)
     }
 
@@ -138,21 +145,21 @@ impl Redis {
             }
             // If the set was lost, these vectors create one that nobody may finish.
             commands.cmd("EXPIRE").arg(set).arg(KEPT_SECONDS).ignore();
-            connection.run::<()>(&commands, EXTEND_TIMEOUT).await?;
+            connection.run_on_vectors::<()>(&commands, EXTEND_TIMEOUT).await?;
         }
         let mut commands = redis::pipe();
         for number in removed {
             commands.cmd("VREM").arg(set).arg(number.to_string()).ignore();
         }
         commands.cmd("EXPIRE").arg(set).arg(KEPT_SECONDS).ignore();
-        connection.run::<()>(&commands, EXTEND_TIMEOUT).await?;
+        connection.run_on_vectors::<()>(&commands, EXTEND_TIMEOUT).await?;
         // On its own, as a full Redis refuses the vectors but not this.
         let next =
             Position { until: vectors.last().map_or(from.until, |(number, _)| *number), ..from.clone() };
         let mut advance = redis::pipe();
         advance.cmd("EVAL").arg(ADVANCE).arg(1).arg(set).arg(POSITION);
         advance.arg(from.attribute()).arg(next.attribute());
-        let (has_advanced,): (bool,) = connection.run(&advance, EXTEND_TIMEOUT).await?;
+        let (has_advanced,): (bool,) = connection.run_on_vectors(&advance, EXTEND_TIMEOUT).await?;
         has_advanced.then_some(next)
     }
 }

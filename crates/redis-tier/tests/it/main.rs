@@ -1,10 +1,14 @@
 //! Redis as it behaves: real servers that expire values, hang, die, fail over, and refuse.
 #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
-use std::{path::Path, time::Duration};
+use std::{net::SocketAddr, path::Path, time::Duration};
 
-use redis_tier::{Certificates, Nearest, Options, Position, Redis};
+use redis_tier::{Certificates, Foreign, Nearest, Options, Position, Redis};
 use testkit::{Authority, RedisServer, wait_until};
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::{TcpListener, TcpStream},
+};
 
 /// Long enough for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -329,4 +333,106 @@ async fn a_refused_check_names_the_command_and_leaves_searches_alone() {
     let refusal = redis.read_vectors("orchestra:set", &[1]).await.unwrap_err();
     assert!(refusal.contains("NOPERM") && refusal.to_lowercase().contains("vemb"), "{refusal}");
     assert_eq!(redis.why_no_vectors(), None);
+}
+
+/// Starts a proxy that has the server lose all keys right before each search, and returns its address.
+async fn flushing_before_searches(server: SocketAddr) -> SocketAddr {
+    const SEARCH: &[u8] = b"*8\r\n$4\r\nVSIM\r\n";
+    const FLUSH: &[u8] = b"CLIENT REPLY SKIP\r\nFLUSHALL\r\n";
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    tokio::spawn(async move {
+        while let Ok((client, _)) = listener.accept().await {
+            let (mut from_client, mut to_client) = client.into_split();
+            let (mut from_server, mut to_server) = TcpStream::connect(server).await.unwrap().into_split();
+            tokio::spawn(async move { tokio::io::copy(&mut from_server, &mut to_client).await });
+            tokio::spawn(async move {
+                let mut buffer = vec![0_u8; 1 << 16];
+                while let Ok(len @ 1..) = from_client.read(&mut buffer).await {
+                    let bytes = &buffer[..len];
+                    let sent = match bytes.windows(SEARCH.len()).position(|part| part == SEARCH) {
+                        Some(at) => [&bytes[..at], FLUSH, &bytes[at..]].concat(),
+                        None => bytes.to_vec(),
+                    };
+                    to_server.write_all(&sent).await.unwrap();
+                }
+            });
+        }
+    });
+    address
+}
+
+#[tokio::test]
+async fn a_set_that_is_lost_during_a_search_does_not_count_as_searched() {
+    let Some(server) = RedisServer::start_with_vectors().await.unwrap() else { return };
+    let proxy = flushing_before_searches(server.address()).await;
+    let redis = Redis::start(options(&format!("redis://{proxy}")));
+    until_stored(&redis, "key").await;
+    let begin = redis.begin_vectors("set", &[1.0], 9).await.unwrap();
+    assert_eq!(redis.extend_vectors("set", &begin, &[(1, vec![1.0])], &[]).await.unwrap().until, 1);
+    assert_eq!(redis.nearest("set", &[1.0], 5).await, Some(Nearest::default()));
+}
+
+/// Checks that a server is known to deny a command once a set is written, and that it still serves values.
+async fn assert_denies_writing_vectors(url: &str, command: &str) {
+    let redis = Redis::start(options(url));
+    until_stored(&redis, "orchestra:key").await;
+    if let Some(begin) = redis.begin_vectors("orchestra:set", &[1.0], 9).await {
+        assert_eq!(redis.extend_vectors("orchestra:set", &begin, &[(1, vec![1.0])], &[]).await, None);
+    }
+    let reason = redis.why_no_vectors().unwrap_or_default();
+    assert!(reason.to_lowercase().contains(command), "{command}: {reason}");
+    let status = redis.status();
+    assert_eq!((status.error, status.info.has_vectors), (None, false), "{command}");
+}
+
+#[tokio::test]
+async fn vector_sets_that_cannot_be_written_are_not_used() {
+    // The script runs `VSETATTR`, whose denial has another code.
+    for command in ["vadd", "eval", "vsetattr"] {
+        let Some(server) = RedisServer::start_with_vectors().await.unwrap() else { return };
+        let login = create_documented_user(&server, &format!("+{command}"));
+        assert_denies_writing_vectors(&format!("redis://{login}@{}", server.address()), command).await;
+    }
+    let address = testkit::free_address().unwrap();
+    let server =
+        RedisServer::start_newest_at(address, &["--rename-command", "EVAL", "hidden"]).await.unwrap();
+    assert_denies_writing_vectors(&url(&server), "eval").await;
+}
+
+#[tokio::test]
+async fn a_user_who_may_not_run_info_learns_whether_there_are_vector_sets() {
+    let newest = RedisServer::start_with_vectors().await.unwrap();
+    for server in newest.into_iter().chain([RedisServer::start(&[]).await.unwrap()]) {
+        server.run(&["ACL", "SETUSER", "cache", "on", ">secret", "~*", "+@all", "-@dangerous"]).unwrap();
+        let redis = Redis::start(options(&format!("redis://cache:secret@{}", server.address())));
+        until_stored(&redis, "key").await;
+        let has_vectors = server.run(&["INFO", "modules"]).unwrap().contains("name=vectorset");
+        assert_eq!(redis.lacks_vectors(), !has_vectors, "{:?}", redis.why_no_vectors());
+    }
+}
+
+#[tokio::test]
+async fn a_permission_that_is_withdrawn_is_reported_until_it_is_back() {
+    let Some(server) = RedisServer::start_with_vectors().await.unwrap() else { return };
+    let login = create_documented_user(&server, "");
+    let redis = Redis::start(options(&format!("redis://{login}@{}", server.address())));
+    until_stored(&redis, "orchestra:key").await;
+    server.run(&["ACL", "SETUSER", "orchestra", "-get"]).unwrap();
+    assert_eq!(redis.find("orchestra:key").await, None);
+    until_error(&redis, "NOPERM").await;
+    server.run(&["ACL", "SETUSER", "orchestra", "+get"]).unwrap();
+    until_stored(&redis, "orchestra:again").await;
+    assert_eq!(redis.why_no_vectors(), None);
+}
+
+#[tokio::test]
+async fn a_foreign_key_of_another_type_is_named() {
+    let server = RedisServer::start(&[]).await.unwrap();
+    server.run(&["SET", "jobs", "text"]).unwrap();
+    let mut foreign =
+        Foreign::connect(Options { timeout: PATIENCE, ..options(&url(&server)) }).await.unwrap();
+    for error in [foreign.items("jobs").await.unwrap_err(), foreign.fields("jobs").await.unwrap_err()] {
+        assert!(error.contains("`jobs`: WRONGTYPE"), "{error}");
+    }
 }
