@@ -34,9 +34,12 @@ case ${1:-} in
     loadtest run "${SCENARIO:-mixed}" --nodes 3 --out "$target/load"
     ;;
   peers) ## Runs the same agent on Orchestra and Restate, and updates the comparison in docs/benchmarks.md.
+    deploy/dev/setup.sh
+    previous=$(deploy/dev/previous.sh --release)
     build_optimized
     server=$(deploy/dev/peers.sh "$target")
-    deploy/dev/isolated.sh "$programs/loadtest" peers --restate "$server" --directory "$target" --write docs/benchmarks.md
+    deploy/dev/isolated.sh "$programs/loadtest" peers --restate "$server" --previous "$previous" \
+      --directory "$target" --write docs/benchmarks.md
     ;;
   scale) ## Measures what a step of that agent costs, by shards and by nodes.
     deploy/dev/setup.sh peers

@@ -20,6 +20,7 @@ mod local;
 mod neighbours;
 mod overload;
 mod peers;
+mod program;
 mod queues;
 mod ratio;
 mod reads;
@@ -96,8 +97,8 @@ enum Command {
         #[arg(long, default_value = ".")]
         directory: std::path::PathBuf,
     },
-    /// Runs the sessions of an agent on Orchestra with one and three nodes, and on Restate, while each removes as many
-    /// as it takes in. Takes about 18 minutes by default. Exit code 1 if a target is missed.
+    /// Runs the sessions of an agent on Orchestra and on Restate, with one and three nodes, and with streamed turns.
+    /// Takes about 45 minutes by default. Exit code 1 if a target is missed.
     Peers(peers::PeersArgs),
     /// Runs the sessions of `peers` with 1, 4 and 16 shards, and on 1 and 3 nodes. Prints what a step costs in
     /// processor time, disk and network. Takes about two minutes.

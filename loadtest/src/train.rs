@@ -1,7 +1,7 @@
 //! The load whose profile guides the optimization of a release (`deploy/release.sh`).
 //!
 //! The compiler treats code that did not run as cold. So this covers what production runs, not only what the benchmarks
-//! do: TLS, HTTP, agents, tools, agent memory, the removal of old sessions, telemetry and routers.
+//! do: TLS, HTTP, agents, streamed answers, tools, agent memory, the removal of old sessions, telemetry and routers.
 
 use std::{path::Path, sync::Arc, time::Duration};
 
@@ -19,6 +19,7 @@ use crate::{
         load::Load,
         orchestra::{Orchestra, Setup},
         vendor::Vendor,
+        work::Workload,
     },
     router,
 };
@@ -72,8 +73,10 @@ pub(crate) async fn run(directory: &Path) -> anyhow::Result<()> {
         loaded.sessions(64, SECONDS + 2).await?;
     }
     line("agents with tools");
-    for nodes in [1, 3] {
-        Box::pin(tools(directory, nodes)).await?;
+    for (workload, nodes) in
+        [(Workload::Agent, 1), (Workload::Agent, 3), (Workload::Streamed, 1), (Workload::Paced, 1)]
+    {
+        Box::pin(tools(directory, workload, nodes)).await?;
     }
     line("mixed sessions, telemetry, a router");
     load::exercise("mixed", directory, 2 * SECONDS).await?;
@@ -82,8 +85,8 @@ pub(crate) async fn run(directory: &Path) -> anyhow::Result<()> {
 }
 
 /// Runs the sessions of `loadtest peers`, with their large values and their removal.
-async fn tools(directory: &Path, nodes: usize) -> anyhow::Result<()> {
-    let (vendor, retention) = (Vendor::start().await?, Duration::from_secs(2));
+async fn tools(directory: &Path, workload: Workload, nodes: usize) -> anyhow::Result<()> {
+    let (vendor, retention) = (Vendor::start(workload)?, Duration::from_secs(2));
     let setup = Setup { nodes, shards: SHARDS, retention };
     let orchestra = Arc::new(Box::pin(Orchestra::start(directory, setup, &vendor)).await?);
     let mut clients = Load::start(&orchestra, 32);

@@ -5,21 +5,33 @@
 //!
 //! Take at least twelve rounds, name the same build twice to see the noise, and check the idle and stolen processor
 //! time: a busy host can decide a verdict.
+//!
+//! With the sessions of [`crate::peers`], a call is one turn of the model, with its tool call. All builds get the same
+//! sessions, which run to their ends. None of them is held for a flush, and none is removed.
 
 use std::{
     path::{Path, PathBuf},
     sync::Arc,
 };
 
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 use clap::{Args, ValueEnum, value_parser};
-use testkit::{HostSpec, Hosts, Loopback};
+use tokio::time::Instant;
 
 use crate::{
     bench,
     cluster::{BenchCluster, CONFIG, Call},
     line,
-    ratio::Ratio,
+    peers::{
+        SHARDS,
+        load::{System as _, run_all},
+        orchestra::{Orchestra, Setup, WEEK},
+        usage::Counters,
+        vendor::Vendor,
+        work::Workload,
+    },
+    program::Program,
+    ratio::{Ratio, mean},
 };
 
 /// The share of every other build's throughput that this one must reach.
@@ -44,7 +56,8 @@ pub(crate) struct VersusArgs {
     /// Concurrent clients.
     #[arg(long, default_value_t = 256, value_parser = value_parser!(u16).range(1..))]
     clients: u16,
-    /// Calls per turn. With fewer than 10 per client, the start and the end of a turn distort its rate.
+    /// Calls per turn. With fewer than 10 per client, the start and the end of a turn distort its rate. With an
+    /// agent they are model calls, of which a session has 20, or 4 if it is paced.
     #[arg(long, default_value_t = 4_000, value_parser = value_parser!(u32).range(1..))]
     calls: u32,
     /// Rounds, in which each build has one turn.
@@ -67,25 +80,102 @@ enum Work {
     Tasks,
     /// Starts that take a single commit.
     Commits,
+    /// The plain agent of `peers`.
+    Agent,
+    /// The same, with 300 deltas for each model call, which arrive at once over TLS.
+    Streamed,
+    /// The same deltas, one by one over 3 s. Compare the processor time: the vendor sets the rate.
+    Paced,
 }
 
-/// Nodes on loopback that run a given program, or this build.
-struct Program(Option<PathBuf>);
+/// What a turn consists of.
+#[derive(Clone, Copy)]
+enum Job {
+    Calls(Call),
+    Agent(Workload),
+}
 
-impl Hosts for Program {
-    fn place(&mut self, number: usize, directory: &Path) -> anyhow::Result<HostSpec> {
-        Ok(HostSpec { program: self.0.clone(), ..Loopback.place(number, directory)? })
+impl Work {
+    fn title_and_job(self) -> (&'static str, Job) {
+        match self {
+            Self::Sessions => ("sessions of 3 tasks", Job::Calls(Call::Complete("tasks"))),
+            Self::Streams => ("sessions of 3 tasks, with streams", Job::Calls(Call::Follow("tasks"))),
+            Self::Sdk => ("sessions of 3 tasks, streamed starts", Job::Calls(Call::CompleteWithSdk("tasks"))),
+            Self::Tasks => ("single tasks", Job::Calls(Call::Task)),
+            Self::Commits => ("single commits", Job::Calls(Call::Start("one"))),
+            Self::Agent => ("model calls of an agent", Job::Agent(Workload::Agent)),
+            Self::Streamed => ("streamed model calls of an agent", Job::Agent(Workload::Streamed)),
+            Self::Paced => ("paced model calls of an agent", Job::Agent(Workload::Paced)),
+        }
+    }
+}
+
+/// A running cluster, with its job.
+enum Loaded {
+    Calls(Arc<BenchCluster>, Call),
+    Agent(Box<Orchestra>, Box<Vendor>),
+}
+
+impl Loaded {
+    /// `tables` is further configuration.
+    async fn start(
+        args: &VersusArgs,
+        job: Job,
+        program: Program,
+        nodes: usize,
+        tables: &str,
+    ) -> anyhow::Result<Self> {
+        let (hosts, directory) = (Box::new(program), args.directory.as_path());
+        match job {
+            Job::Calls(call) => {
+                let config = format!("{tables}{CONFIG}");
+                let cluster = Box::pin(BenchCluster::start_with(hosts, directory, nodes, &config)).await?;
+                Ok(Self::Calls(Arc::new(cluster), call))
+            }
+            Job::Agent(workload) => {
+                let (calls, turns) = (usize::try_from(args.calls)?, workload.turns());
+                ensure!(
+                    calls.is_multiple_of(turns),
+                    "--calls: expected a multiple of {turns}, the model calls of a session; found {calls}"
+                );
+                let (vendor, setup) =
+                    (Vendor::start(workload)?, Setup { nodes, shards: SHARDS, retention: WEEK });
+                let system = Box::pin(Orchestra::start_on(hosts, directory, setup, tables, &vendor)).await?;
+                Ok(Self::Agent(Box::new(system), Box::new(vendor)))
+            }
+        }
+    }
+
+    /// Makes the calls of a round. Returns the seconds that they took.
+    async fn turn(&self, args: &VersusArgs, round: usize) -> anyhow::Result<f64> {
+        match self {
+            Self::Calls(cluster, call) => cluster.turn(args.clients.into(), args.calls.into(), *call).await,
+            Self::Agent(system, vendor) => {
+                let sessions = usize::try_from(args.calls)? / vendor.workload().turns();
+                let (numbers, began) = (round * sessions..(round + 1) * sessions, Instant::now());
+                run_all::<Orchestra>(system, args.clients, numbers).await?;
+                Ok(began.elapsed().as_secs_f64())
+            }
+        }
+    }
+
+    fn cpu_seconds(&self) -> anyhow::Result<f64> {
+        match self {
+            Self::Calls(cluster, _) => cluster.cpu_seconds(),
+            Self::Agent(system, _) => Ok(Counters::read(&system.servers()?)?.server_seconds),
+        }
     }
 }
 
 /// The cluster of one build, and its measurements.
 struct Build {
     name: String,
-    loaded: Arc<BenchCluster>,
+    loaded: Loaded,
     /// Duration of each turn, in seconds.
     turns: Vec<f64>,
-    /// Processor time of the nodes before the first turn, in seconds.
-    cpu_before: f64,
+    /// Processor time of the nodes for a call, in µs. Each figure is of a whole round, because a flush may outlast its
+    /// turn.
+    micros: Vec<f64>,
 }
 
 /// Runs all comparisons. Returns whether this build reached its ratio in each.
@@ -95,68 +185,78 @@ pub(crate) async fn run(args: VersusArgs) -> anyhow::Result<bool> {
     let mut all_met = true;
     for &nodes in &args.nodes {
         for &work in &args.work {
-            all_met &= compare(&args, nodes.into(), work).await?;
+            all_met &= Box::pin(compare(&args, nodes.into(), work)).await?;
         }
     }
     Ok(all_met)
 }
 
-/// The name, program and configuration of each cluster, beginning with the one that is judged.
+/// The name, program and further configuration of each cluster, beginning with the one that is judged.
 fn contenders<'a>(
     args: &'a VersusArgs,
     keys: &Path,
 ) -> anyhow::Result<Vec<(String, Option<&'a PathBuf>, String)>> {
-    let mut all = vec![("this build".to_owned(), None, CONFIG.to_owned())];
-    all.extend(args.programs.iter().map(|path| (path.display().to_string(), Some(path), CONFIG.to_owned())));
+    let mut all = vec![("this build".to_owned(), None, String::new())];
+    all.extend(args.programs.iter().map(|path| (path.display().to_string(), Some(path), String::new())));
     if args.encryption {
         let file = keys.join("master.key");
         keyring::MasterFile::new(&file).add_key()?;
-        let config = format!("[encryption]\nmaster = 'file:{}'\n{CONFIG}", file.display());
-        all.insert(0, ("this build, encrypted".to_owned(), None, config));
+        let tables = format!("[encryption]\nmaster = 'file:{}'\n", file.display());
+        all.insert(0, ("this build, encrypted".to_owned(), None, tables));
     }
     Ok(all)
 }
 
+/// Gives each build a turn, and prints their processor time.
+async fn run_round(args: &VersusArgs, builds: &mut [Build], round: usize) -> anyhow::Result<()> {
+    let before =
+        builds.iter().map(|build| build.loaded.cpu_seconds()).collect::<anyhow::Result<Vec<f64>>>()?;
+    let mut order: Vec<&mut Build> = builds.iter_mut().collect();
+    // A flush may outlast its turn. In a fixed order, it would always slow down the same build.
+    order.sort_by_cached_key(|_| rand::random::<u64>());
+    for build in order {
+        let seconds = build.loaded.turn(args, round).await?;
+        build.turns.push(seconds);
+    }
+    let mut figures = Vec::new();
+    for (build, before) in builds.iter_mut().zip(before) {
+        let micros = (build.loaded.cpu_seconds()? - before) * 1e6 / f64::from(args.calls);
+        build.micros.push(micros);
+        figures.push(format!("{micros:.1} ({})", build.name));
+    }
+    line(format!("round {round}, CPU µs a call: {}", figures.join(", ")));
+    Ok(())
+}
+
 async fn compare(args: &VersusArgs, nodes: usize, work: Work) -> anyhow::Result<bool> {
-    let (title, call) = match work {
-        Work::Sessions => ("sessions of 3 tasks", Call::Complete("tasks")),
-        Work::Streams => ("sessions of 3 tasks, with streams", Call::Follow("tasks")),
-        Work::Sdk => ("sessions of 3 tasks, streamed starts", Call::CompleteWithSdk("tasks")),
-        Work::Tasks => ("single tasks", Call::Task),
-        Work::Commits => ("single commits", Call::Start("one")),
-    };
-    let turn =
-        async |loaded: &Arc<BenchCluster>| loaded.turn(args.clients.into(), args.calls.into(), call).await;
+    let (title, job) = work.title_and_job();
+    line(format!("\n{title}, cluster of {nodes}"));
     let keys = tempfile::tempdir()?;
     let mut builds = Vec::new();
-    for (name, program, config) in contenders(args, keys.path())? {
-        let hosts = Box::new(Program(program.map(std::path::absolute).transpose()?));
-        let loaded = BenchCluster::start_with(hosts, &args.directory, nodes, &config).await;
-        let loaded = Arc::new(loaded.with_context(|| format!("cannot start {name}"))?);
+    for (name, program, tables) in contenders(args, keys.path())? {
+        let loaded = Loaded::start(args, job, Program::new(program)?, nodes, &tables).await;
+        let loaded = loaded.with_context(|| format!("cannot start {name}"))?;
         // Not counted: connections and caches are cold.
-        turn(&loaded).await?;
-        builds.push(Build { name, cpu_before: loaded.cpu_seconds()?, loaded, turns: Vec::new() });
+        loaded.turn(args, 0).await?;
+        builds.push(Build { name, loaded, turns: Vec::new(), micros: Vec::new() });
     }
-    let mut order: Vec<&mut Build> = builds.iter_mut().collect();
-    for _ in 0..args.rounds {
-        // A flush may outlast its turn. In a fixed order, it would always slow down the same build.
-        order.sort_by_cached_key(|_| rand::random::<u64>());
-        for build in &mut order {
-            build.turns.push(turn(&build.loaded).await?);
-        }
+    for round in 1..=usize::from(args.rounds) {
+        run_round(args, &mut builds, round).await?;
     }
 
-    line(format!("\n{title}, cluster of {nodes}"));
-    line(format!("{:>9} {:>14} {:>18}  build", "calls/s", "CPU µs a call", "this build vs. it"));
+    line(format!(
+        "{:>9} {:>14} {:>24} {:>16}  build",
+        "calls/s", "CPU µs a call", "this build vs. it: rate", "CPU"
+    ));
     let (calls, mut all_met) = (f64::from(args.calls) * f64::from(args.rounds), true);
-    for (index, Build { name, loaded, turns, cpu_before }) in builds.iter().enumerate() {
-        let rate = calls / turns.iter().sum::<f64>();
-        let cpu = (loaded.cpu_seconds()? - cpu_before) * 1e6 / calls;
+    for (index, Build { name, turns, micros, .. }) in builds.iter().enumerate() {
+        let (rate, cpu) = (calls / turns.iter().sum::<f64>(), mean(micros.iter().copied()));
         let speedup = Ratio::speedup(&builds[0].turns, turns);
         let is_met = speedup.mean >= if args.encryption { ENCRYPTED_RATIO_MIN } else { RATIO_MIN };
-        let speedup = if index == 0 { String::new() } else { speedup.to_string() };
+        let [speedup, cost] = [speedup, Ratio::new(&builds[0].micros, micros)]
+            .map(|ratio| if index == 0 { String::new() } else { ratio.to_string() });
         line(format!(
-            "{rate:>9.0} {cpu:>14.1} {speedup:>18}  {name}{}",
+            "{rate:>9.0} {cpu:>14.1} {speedup:>24} {cost:>16}  {name}{}",
             if is_met { "" } else { "  MISSED" }
         ));
         all_met &= is_met;

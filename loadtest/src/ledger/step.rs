@@ -99,7 +99,7 @@ impl Shard {
     fn resolve(&self, work: Work, session: usize, answers: usize) -> Due {
         let answers = answers + usize::from(!work.external);
         let resolution = if work.external || answers == TURNS {
-            Resolution::Completed(format!("\"{}\"", work::text(session, answers)).into())
+            Resolution::Completed(json!(work::text(session, answers)).to_string().into())
         } else {
             let answer = Bytes::from_static(br#"{"calls":[{"id":"call_1","tool":"read","arguments":"{}"}]}"#);
             Resolution::Called { answer, calls: vec![0] }

@@ -1,6 +1,10 @@
 //! The work on Orchestra: an agent in YAML, whose tool is a task for a worker in this process.
 
-use std::{path::Path, sync::Arc, time::Duration};
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
 
 use anyhow::{Context as _, ensure};
 use proto::api;
@@ -10,11 +14,11 @@ use sdk::{
     worker::{self, Failure, Task},
 };
 use serde_json::Value;
-use testkit::{Hosts, Loopback};
-use tokio::task::JoinSet;
+use testkit::{HostSpec, Hosts, Loopback};
+use tokio::{sync::watch, task::JoinSet};
 
 use super::{
-    load::{CLIENTS_MAX, Ended, SESSION_TIMEOUT, System},
+    load::{Ended, SESSION_TIMEOUT, SESSIONS_MAX, System, random_key},
     usage::Server,
     vendor::Vendor,
     work::{self, TURNS},
@@ -37,7 +41,7 @@ pub(crate) struct Setup {
 pub(crate) struct Orchestra {
     _workers: JoinSet<Result<(), worker::Error>>,
     /// One for each node.
-    pub(crate) starters: Arc<[Starter]>,
+    pub(crate) starters: Arc<[KeyedStarter]>,
     pub(crate) nodes: BenchCluster,
     http: reqwest::Client,
 }
@@ -75,26 +79,60 @@ async fn read(task: Task) -> Result<Value, Failure> {
     })
 }
 
-/// Runs a session to its end. `input` is JSON.
-pub(crate) async fn run_session(starter: &Starter, input: String) -> anyhow::Result<Ended> {
-    let request = api::StartSessionRequest {
-        workflow: "reader".into(),
-        input_json: input,
-        wait_ms: SESSION_TIMEOUT.as_millis().try_into()?,
-        ..Default::default()
-    };
-    let session = admitted(|| starter.start(request.clone())).await?;
-    ensure!(session.status == "completed", "{} is {}: {:?}", session.id, session.status, session.error);
-    Ok(Ended { output: serde_json::from_str(&session.output_json)?, id: session.id })
+/// Gives its starts the keys that the SDKs make up. `sdk::client::Client` does so too, but its one exchange returns
+/// either the id of a session or its output.
+pub(crate) struct KeyedStarter {
+    starter: Starter,
+    /// As the node has last suggested it. Release 0.4 suggests none.
+    key_suffix: watch::Sender<String>,
+}
+
+impl KeyedStarter {
+    fn new(starter: Starter) -> Self {
+        Self { starter, key_suffix: watch::Sender::new(String::new()) }
+    }
+
+    /// Runs a session to its end. `input` is JSON.
+    pub(crate) async fn run_session(&self, input: String) -> anyhow::Result<Ended> {
+        let idempotency_key = random_key() + self.key_suffix.borrow().as_str();
+        let request = api::StartSessionRequest {
+            workflow: "reader".into(),
+            input_json: input,
+            idempotency_key,
+            wait_ms: SESSION_TIMEOUT.as_millis().try_into()?,
+            ..Default::default()
+        };
+        let session = admitted(|| self.starter.start(request.clone())).await?;
+        ensure!(session.status == "completed", "{} is {}: {:?}", session.id, session.status, session.error);
+        self.key_suffix.send_replace(session.key_suffix);
+        Ok(Ended { output: serde_json::from_str(&session.output_json)?, id: session.id })
+    }
+}
+
+/// Hosts whose nodes trust the vendor's authority, if it has one.
+struct Trusting {
+    hosts: Box<dyn Hosts>,
+    authority: Option<PathBuf>,
+}
+
+impl Hosts for Trusting {
+    fn place(&mut self, number: usize, directory: &Path) -> anyhow::Result<HostSpec> {
+        let mut host = self.hosts.place(number, directory)?;
+        if let Some(authority) = &self.authority {
+            host.env.push(("SSL_CERT_FILE".to_owned(), authority.display().to_string()));
+        }
+        Ok(host)
+    }
 }
 
 impl Orchestra {
-    /// Starts nodes with default settings, except that every client may have a model call in flight.
+    /// Starts nodes with default settings, except that every session may have a model call in flight.
     pub(crate) async fn start(directory: &Path, setup: Setup, vendor: &Vendor) -> anyhow::Result<Self> {
         Self::start_on(Box::new(Loopback), directory, setup, "", vendor).await
     }
 
-    /// Like [`Orchestra::start`], on the given hosts and with further `settings` of the table `[node]`.
+    /// Like [`Orchestra::start`], on the given hosts, which need neither TLS nor a token. `settings` continues the
+    /// table `[node]`, and may go on with other tables.
     pub(crate) async fn start_on(
         hosts: Box<dyn Hosts>,
         directory: &Path,
@@ -104,9 +142,10 @@ impl Orchestra {
     ) -> anyhow::Result<Self> {
         let config = format!(
             "[log]\nlevel = \"warn\"\n[node]\nshards = {}\n{settings}[roles]\ndefault = [\"vendor/m\"]\n\
-             [providers.vendor]\nwire = \"openai\"\nbase_url = {:?}\nconcurrency = {CLIENTS_MAX}\n",
+             [providers.vendor]\nwire = \"openai\"\nbase_url = {:?}\nconcurrency = {SESSIONS_MAX}\n",
             setup.shards, vendor.base_url
         );
+        let hosts = Box::new(Trusting { hosts, authority: vendor.authority.clone() });
         let nodes = Box::pin(BenchCluster::start_with(hosts, directory, setup.nodes, &config)).await?;
         nodes.apply(&workflow(setup.retention)).await?;
         nodes.cluster.until_balanced().await?;
@@ -116,13 +155,13 @@ impl Orchestra {
                 endpoints: vec![nodes.cluster.grpc_url(number)],
                 name: format!("reader-{number}"),
                 queues: vec![QUEUE.into()],
-                capacity: CLIENTS_MAX.into(),
+                capacity: SESSIONS_MAX.into(),
                 ca: None,
                 token: None,
             };
             workers.spawn(worker::run(options, read, std::future::pending()));
         }
-        let starters = nodes.channels.iter().cloned().map(Starter::new).collect();
+        let starters = nodes.channels.iter().cloned().map(Starter::new).map(KeyedStarter::new).collect();
         let http = reqwest::Client::builder().timeout(SESSION_TIMEOUT).build()?;
         Ok(Self { _workers: workers, starters, nodes, http })
     }
@@ -140,7 +179,7 @@ impl Orchestra {
 
 impl System for Orchestra {
     async fn session(&self, client: usize, input: String) -> anyhow::Result<Ended> {
-        run_session(&self.starters[client % self.starters.len()], input).await
+        self.starters[client % self.starters.len()].run_session(input).await
     }
 
     /// Sessions are removed in the order of their ends, so a few reads find the first one that is still there.
@@ -170,18 +209,22 @@ impl System for Orchestra {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::peers::load::Load;
+    use crate::peers::{load::Load, work::Workload};
 
+    /// The vendor checks the texts that come back to it, and the load checks the answers.
     #[tokio::test(flavor = "multi_thread")]
     async fn sessions_complete_with_all_their_steps_and_are_removed() {
-        let (temp, vendor) = (tempfile::tempdir().unwrap(), Vendor::start().await.unwrap());
-        let setup = Setup { nodes: 1, shards: 1, retention: Duration::from_secs(2) };
-        let node = Arc::new(Box::pin(Orchestra::start(temp.path(), setup, &vendor)).await.unwrap());
-        let mut load = Load::start(&node, 2);
-        load.until_ended(2).await.unwrap();
-        let ended = load.finish().await.unwrap();
-        assert_eq!(vendor.steps(), ended.len() * work::STEPS);
-        let all = async || (node.removed(&ended).await.unwrap() == ended.len()).then_some(());
-        testkit::wait_until("the sessions to be removed", SESSION_TIMEOUT, all).await.unwrap();
+        for workload in [Workload::Agent, Workload::Streamed] {
+            let (temp, vendor) = (tempfile::tempdir().unwrap(), Vendor::start(workload).unwrap());
+            let setup = Setup { nodes: 1, shards: 1, retention: Duration::from_secs(2) };
+            let node = Arc::new(Box::pin(Orchestra::start(temp.path(), setup, &vendor)).await.unwrap());
+            let mut load = Load::start(&node, 2);
+            load.until_ended(2).await.unwrap();
+            let ended = load.finish().await.unwrap();
+            assert_eq!(vendor.steps(), ended.len() * workload.steps());
+            assert!(!node.starters[0].key_suffix.borrow().is_empty(), "the node has suggested no suffix");
+            let all = async || (node.removed(&ended).await.unwrap() == ended.len()).then_some(());
+            testkit::wait_until("the sessions to be removed", SESSION_TIMEOUT, all).await.unwrap();
+        }
     }
 }

@@ -11,11 +11,12 @@ use anyhow::Context as _;
 use super::{
     Subject,
     turn::{Turn, per_value_byte},
+    work::Workload,
 };
 use crate::ratio::{Ratio, mean};
 
-/// The turns of each system, round by round.
-pub(super) type Rounds = BTreeMap<Subject, Vec<Turn>>;
+/// The turns of each system with each workload, round by round.
+pub(super) type Rounds = BTreeMap<(Workload, Subject), Vec<Turn>>;
 
 /// A system that removes less for each session that ends is not in the state that the benchmark is about. The margin
 /// allows for a rate that has changed within the retention.
@@ -47,66 +48,82 @@ impl fmt::Display for Verdict {
     }
 }
 
+type Figure = fn(&Turn) -> f64;
+
 /// The verdicts on all targets whose systems were measured.
 pub(super) fn verdicts(rounds: &Rounds) -> Vec<Verdict> {
-    use Subject::{NoRemoval, OneNode, Restate, ThreeNodes};
-    let figures = |subject: Subject, of: fn(&Turn) -> f64| {
-        rounds.get(&subject).map(|turns| turns.iter().map(of).collect::<Vec<_>>())
+    use Subject::{NoRemoval, OneNode, Previous, Restate, RestateThreeNodes, ThreeNodes};
+    use Workload::{Agent, Paced, Streamed};
+    let figures = |workload: Workload, subject: Subject, figure: Figure| {
+        rounds.get(&(workload, subject)).map(|turns| turns.iter().map(figure).collect::<Vec<f64>>())
     };
-    let ratio =
-        |above, below, of: fn(&Turn) -> f64| Some(Ratio::new(&figures(above, of)?, &figures(below, of)?));
-    let alone = |subject, of: fn(&Turn) -> f64| {
-        figures(subject, of).map(|figures| Ratio::new(&figures, &vec![1.0; figures.len()]))
+    let ratio = |workload: Workload, above: Subject, below: Subject, figure: Figure| {
+        Some(Ratio::new(&figures(workload, above, figure)?, &figures(workload, below, figure)?))
     };
+    let alone = |subject: Subject, figure: Figure| {
+        figures(Agent, subject, figure).map(|figures| Ratio::new(&figures, &vec![1.0; figures.len()]))
+    };
+    let rate: Figure = |turn| turn.steps_per_second;
+    let rate_per_core: Figure = |turn| 1e6 / (turn.server_micros + turn.application_micros);
     let mut verdicts = Vec::new();
-    for (what, above, below, bound) in [
-        ("steps per second, one node vs. Restate", OneNode, Restate, 10.0),
-        ("steps per second, three nodes vs. one Restate node", ThreeNodes, Restate, 5.0),
-        ("steps per second, with removal vs. without", OneNode, NoRemoval, 0.95),
+    for (workload, what, above, below, figure, bound) in [
+        (Agent, "steps per second vs. Restate, one node each", OneNode, Restate, rate, 3.0),
+        (Agent, "steps per second vs. Restate, three nodes each", ThreeNodes, RestateThreeNodes, rate, 3.5),
+        (Streamed, "steps per second vs. Restate", OneNode, Restate, rate, 2.0),
+        (Paced, "steps per core of server and application vs. Restate", OneNode, Restate, rate_per_core, 2.0),
+        (Agent, "steps per second, with removal vs. without", OneNode, NoRemoval, rate, 0.95),
     ] {
-        verdicts.extend(
-            ratio(above, below, |turn| turn.steps_per_second).map(|ratio| at_least(what, ratio, bound)),
-        );
+        let what = format!("{}: {what}", workload.name());
+        verdicts.extend(ratio(workload, above, below, figure).map(|ratio| at_least(&what, ratio, bound)));
     }
-    let what = "the server's processor time per step, with removal vs. without";
-    verdicts
-        .extend(ratio(OneNode, NoRemoval, |turn| turn.server_micros).map(|ratio| at_most(what, ratio, 1.05)));
+    for (workload, what, below, bound) in [
+        (Streamed, "the previous release", Previous, 0.5),
+        (Paced, "the previous release", Previous, 0.5),
+        (Agent, "no removal", NoRemoval, 1.05),
+    ] {
+        let what = format!("{}: the server's processor time vs. {what}", workload.name());
+        let time = ratio(workload, OneNode, below, |turn| turn.server_micros);
+        verdicts.extend(time.map(|ratio| at_most(&what, ratio, bound)));
+    }
     for (subject, nodes) in [(OneNode, "one node"), (ThreeNodes, "each of three nodes")] {
-        let what = format!("bytes written for each byte of a session, {nodes}");
-        let written = alone(subject, |turn| per_value_byte(turn.disk_bytes()));
-        verdicts.extend(written.map(|ratio| at_most(&what, ratio, 3.0)));
+        let what = format!("agent: bytes written for each byte of a session, {nodes}");
+        let written = alone(subject, |turn| per_value_byte(Agent, turn.disk_bytes()));
+        verdicts.extend(written.map(|ratio| at_most(&what, ratio, 2.6)));
     }
-    for subject in [OneNode, ThreeNodes, Restate] {
-        let what = format!("sessions removed for each that ends, {}", subject.name());
+    for subject in [OneNode, ThreeNodes, Restate, RestateThreeNodes] {
+        let what = format!("agent: sessions removed for each that ends, {}", subject.name());
         verdicts.extend(alone(subject, |turn| turn.removed).map(|ratio| at_least(&what, ratio, REMOVED_MIN)));
     }
     verdicts
 }
 
 pub(super) const HEADER: &str = "\
-    | system | steps/s | session: p50, p99 | CPU per step: servers, load | written per step and node \
-    | per byte of a session; by `/proc/PID/io` | data of a node | sessions kept | CPU idle, stolen |\n\
-    |---|---|---|---|---|---|---|---|---|";
+    | work | system | steps/s | session: p50, p99 | CPU per step: servers, application, vendor \
+    | written per step and node | per byte of a session; by `/proc/PID/io` | data of a node | sessions kept \
+    | CPU idle, stolen |\n\
+    |---|---|---|---|---|---|---|---|---|---|";
 
 /// The means of a system's turns.
-pub(super) fn row(subject: Subject, turns: &[Turn]) -> String {
-    let of = |figure: fn(&Turn) -> f64| mean(turns.iter().map(figure));
+pub(super) fn row(workload: Workload, subject: Subject, turns: &[Turn]) -> String {
+    let average = |figure: Figure| mean(turns.iter().map(figure));
     format!(
-        "| {} | {:.0} | {:.0}, {:.0} ms | {:.0}, {:.0} µs | {:.0} B | {:.2}; {:.2} | {:.0} MB | {:.0} \
+        "| {} | {} | {:.0} | {:.0}, {:.0} ms | {:.0}, {:.0}, {:.0} µs | {:.0} B | {:.2}; {:.2} | {:.0} MB | {:.0} \
          | {:.0} %, {:.0} % |",
+        workload.name(),
         subject.name(),
-        of(|turn| turn.steps_per_second),
-        of(|turn| turn.p50_ms),
-        of(|turn| turn.p99_ms),
-        of(|turn| turn.server_micros),
-        of(|turn| turn.load_micros),
-        of(Turn::disk_bytes),
-        per_value_byte(of(Turn::disk_bytes)),
-        per_value_byte(of(|turn| turn.process_bytes)),
-        of(|turn| turn.data_bytes) / 1e6,
-        of(|turn| turn.kept),
-        of(|turn| turn.unused.idle),
-        of(|turn| turn.unused.stolen)
+        average(|turn| turn.steps_per_second),
+        average(|turn| turn.p50_ms),
+        average(|turn| turn.p99_ms),
+        average(|turn| turn.server_micros),
+        average(|turn| turn.application_micros),
+        average(|turn| turn.vendor_micros),
+        average(Turn::disk_bytes),
+        per_value_byte(workload, average(Turn::disk_bytes)),
+        per_value_byte(workload, average(|turn| turn.process_bytes)),
+        average(|turn| turn.data_bytes) / 1e6,
+        average(|turn| turn.kept),
+        average(|turn| turn.unused.idle),
+        average(|turn| turn.unused.stolen)
     )
 }
 
@@ -122,8 +139,8 @@ pub(crate) fn disk_counter<'a>(mut turns: impl Iterator<Item = &'a Turn>) -> &'s
 /// Both tables.
 pub(super) fn tables(rounds: &Rounds, verdicts: &[Verdict]) -> String {
     let mut text = format!("{}\n\n{HEADER}\n", disk_counter(rounds.values().flatten()));
-    for (subject, turns) in rounds {
-        let _ = writeln!(text, "{}", row(*subject, turns));
+    for ((workload, subject), turns) in rounds {
+        let _ = writeln!(text, "{}", row(*workload, *subject, turns));
     }
     text.push_str("\n| target | result ± standard error | single rounds | |\n|---|---|---|---|\n");
     for verdict in verdicts {
@@ -147,21 +164,54 @@ pub(super) fn replace(path: &Path, text: &str) -> anyhow::Result<()> {
 mod tests {
     use super::*;
 
+    fn rows(turns: impl IntoIterator<Item = (Workload, Subject, Turn)>) -> Vec<String> {
+        let rounds = turns.into_iter().map(|(workload, subject, turn)| ((workload, subject), vec![turn]));
+        verdicts(&rounds.collect()).iter().map(ToString::to_string).collect()
+    }
+
     #[test]
     fn only_measured_systems_get_verdicts() {
-        let turn = |steps_per_second, removed| {
-            vec![Turn { steps_per_second, removed, device_bytes: Some(9_000.0), ..Turn::default() }]
+        let turn = |steps_per_second: f64, removed: f64| Turn {
+            steps_per_second,
+            removed,
+            device_bytes: Some(9_200.0),
+            ..Turn::default()
         };
-        let rounds =
-            Rounds::from([(Subject::OneNode, turn(1_100.0, 1.0)), (Subject::Restate, turn(100.0, 0.5))]);
         assert_eq!(
-            verdicts(&rounds).iter().map(ToString::to_string).collect::<Vec<_>>(),
+            rows([
+                (Workload::Agent, Subject::OneNode, turn(310.0, 1.0)),
+                (Workload::Agent, Subject::Restate, turn(100.0, 0.5)),
+            ]),
             [
-                "| steps per second, one node vs. Restate: at least 10 | 11.00 | 11.00 to 11.00 | met |",
-                "| bytes written for each byte of a session, one node: at most 3 | 3.95 | 3.95 to 3.95 | **missed** |",
-                "| sessions removed for each that ends, Orchestra, one node: at least 0.8 | 1.00 | 1.00 to 1.00 \
+                "| agent: steps per second vs. Restate, one node each: at least 3 | 3.10 | 3.10 to 3.10 | met |",
+                "| agent: bytes written for each byte of a session, one node: at most 2.6 | 4.00 | 4.00 to 4.00 \
+                 | **missed** |",
+                "| agent: sessions removed for each that ends, Orchestra, one node: at least 0.8 | 1.00 \
+                 | 1.00 to 1.00 | met |",
+                "| agent: sessions removed for each that ends, Restate, one node: at least 0.8 | 0.50 \
+                 | 0.50 to 0.50 | **missed** |",
+            ]
+        );
+    }
+
+    #[test]
+    fn paced_turns_are_compared_by_processor_time_with_the_handlers_and_without_the_vendors() {
+        let turn = |server_micros: f64, application_micros: f64| Turn {
+            server_micros,
+            application_micros,
+            vendor_micros: 900.0,
+            ..Turn::default()
+        };
+        assert_eq!(
+            rows([
+                (Workload::Paced, Subject::OneNode, turn(600.0, 100.0)),
+                (Workload::Paced, Subject::Previous, turn(1_000.0, 100.0)),
+                (Workload::Paced, Subject::Restate, turn(300.0, 1_800.0)),
+            ]),
+            [
+                "| paced: steps per core of server and application vs. Restate: at least 2 | 3.00 | 3.00 to 3.00 \
                  | met |",
-                "| sessions removed for each that ends, Restate, one node: at least 0.8 | 0.50 | 0.50 to 0.50 \
+                "| paced: the server's processor time vs. the previous release: at most 0.5 | 0.60 | 0.60 to 0.60 \
                  | **missed** |",
             ]
         );

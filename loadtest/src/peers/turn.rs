@@ -10,9 +10,8 @@ use super::{
     orchestra::{Orchestra, Setup},
     usage::{Counters, Unused, directory_bytes},
     vendor::Vendor,
-    work::{SESSION_BYTES, STEPS},
+    work::Workload,
 };
-use crate::edge::raise_open_file_limit;
 
 /// The load of a turn.
 #[derive(Clone, Copy)]
@@ -27,13 +26,14 @@ pub(crate) struct Plan {
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Turn {
     pub(crate) steps_per_second: f64,
-    /// The median duration of a session.
+    /// The median duration of the sessions that are not slow.
     pub(crate) p50_ms: f64,
     pub(crate) p99_ms: f64,
     /// Processor time per step, of all servers together.
     pub(crate) server_micros: f64,
-    /// Processor time per step of this process.
-    pub(crate) load_micros: f64,
+    /// Processor time per step of the clients, and of the workers or the handler.
+    pub(crate) application_micros: f64,
+    pub(crate) vendor_micros: f64,
     /// Bytes per step and node that the device has written, if it has a counter.
     pub(crate) device_bytes: Option<f64>,
     /// Bytes per step and node that the servers have written.
@@ -58,8 +58,8 @@ impl Turn {
 }
 
 /// Turns bytes per step into bytes for each byte of a session's values.
-pub(crate) fn per_value_byte(bytes_per_step: f64) -> f64 {
-    bytes_per_step * real(STEPS) / real(SESSION_BYTES)
+pub(crate) fn per_value_byte(workload: Workload, bytes_per_step: f64) -> f64 {
+    bytes_per_step * real(workload.steps()) / real(workload.session_bytes())
 }
 
 #[expect(clippy::cast_precision_loss, reason = "counts far below 2^52")]
@@ -72,31 +72,31 @@ pub(crate) fn growth(before: u64, after: u64) -> f64 {
     after.saturating_sub(before) as f64
 }
 
-/// Starts an Orchestra, and gives it a turn.
+/// Starts an Orchestra, and gives it a turn with the plain agent.
 pub(crate) async fn of_orchestra(directory: &Path, setup: Setup, plan: Plan) -> anyhow::Result<Turn> {
-    let vendor = Vendor::start().await?;
+    let vendor = Vendor::start(Workload::Agent)?;
     let system = Box::pin(Orchestra::start(directory, setup, &vendor)).await?;
     Box::pin(take(system, &vendor, plan)).await
 }
 
 /// Fills and measures a system that calls this vendor, and kills it.
 pub(crate) async fn take(system: impl System, vendor: &Vendor, plan: Plan) -> anyhow::Result<Turn> {
-    // Each node may have a connection to the vendor for each client.
-    raise_open_file_limit()?;
-    let (servers, steps_at_start) = (system.servers()?, vendor.steps());
+    let (servers, workload, steps_at_start) = (system.servers()?, vendor.workload(), vendor.steps());
     let system = Arc::new(system);
-    let mut load = Load::start(&system, plan.clients);
+    vendor.hold_slow_sessions(true);
+    // Paced sessions that began together would stay in step, and a measurement might cut through their waves.
+    let mut load = Load::start_over(&system, plan.clients, workload.session_time());
     load.until_ended(plan.clients.into()).await?;
     load.run_for(plan.fill).await?;
 
     // Counting removals is work for the system, so it stays outside the measurement.
     let (ended_before, removed_before) = (load.ids.len(), system.removed(&load.ids).await?);
     load.run_for(Duration::ZERO).await?;
-    let before = Counters::read(&servers)?;
-    let (began, steps_before, first) = (Instant::now(), vendor.steps(), load.ids.len());
+    let (before, vendor_before) = (Counters::read(&servers)?, Vendor::cpu_seconds()?);
+    let (began, steps_before, first) = (Instant::now(), vendor.steps(), load.durations.len());
     load.run_for(plan.measure).await?;
     let (seconds, steps) = (began.elapsed().as_secs_f64(), real(vendor.steps() - steps_before));
-    let after = Counters::read(&servers)?;
+    let (after, vendor_seconds) = (Counters::read(&servers)?, Vendor::cpu_seconds()? - vendor_before);
     let data_bytes = growth(0, servers.iter().map(|server| directory_bytes(&server.data)).sum());
     let (ended, removed) = (load.ids.len(), system.removed(&load.ids).await?);
 
@@ -106,8 +106,9 @@ pub(crate) async fn take(system: impl System, vendor: &Vendor, plan: Plan) -> an
     durations.sort_unstable();
     let percentile_ms =
         |percent: usize| durations[(durations.len() * percent).div_ceil(100) - 1].as_secs_f64() * 1e3;
+    vendor.hold_slow_sessions(false);
     // The vendor counts a repeated call again. A few may follow a change of leader.
-    let (needed, counted) = (load.finish().await?.len() * STEPS, vendor.steps() - steps_at_start);
+    let (needed, counted) = (load.finish().await?.len() * workload.steps(), vendor.steps() - steps_at_start);
     ensure!(
         (needed..=needed + needed / 100).contains(&counted),
         "the sessions have {needed} steps, but the vendor has seen {counted}"
@@ -119,7 +120,8 @@ pub(crate) async fn take(system: impl System, vendor: &Vendor, plan: Plan) -> an
         p50_ms: percentile_ms(50),
         p99_ms: percentile_ms(99),
         server_micros: (after.server_seconds - before.server_seconds) * 1e6 / steps,
-        load_micros: (after.load_seconds - before.load_seconds) * 1e6 / steps,
+        application_micros: (after.load_seconds - before.load_seconds - vendor_seconds) * 1e6 / steps,
+        vendor_micros: vendor_seconds * 1e6 / steps,
         device_bytes: device.map(|(before, after)| growth(before, after) / steps / nodes),
         process_bytes: growth(before.process_bytes, after.process_bytes) / steps / nodes,
         loopback_bytes: growth(before.loopback_bytes, after.loopback_bytes) / steps,

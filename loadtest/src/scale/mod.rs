@@ -12,25 +12,24 @@ use clap::{Args, value_parser};
 use crate::{
     bench, line,
     peers::{
-        SHARDS,
+        SHARDS, WARM_UP,
         load::CLIENTS_MAX,
         orchestra::{Setup, WEEK},
         report::disk_counter,
         turn::{self, Plan, Turn},
-        work,
+        work::{self, Workload},
     },
 };
 
 /// Nodes and shards. One node comes before the larger clusters with the same shards, which are compared with it.
 const CLUSTERS: [(usize, u16); 4] = [(1, 1), (1, 16), (1, SHARDS), (3, SHARDS)];
-const WARM_UP: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Args)]
 pub(crate) struct ScaleArgs {
     /// Directory for data, on a real file system, not one in memory.
     #[arg(long, default_value = ".")]
     directory: PathBuf,
-    /// Concurrent clients, each with one session at a time.
+    /// Concurrent clients. Each waits for its session, unless that is a slow one.
     #[arg(long, default_value_t = 256, conflicts_with = "nodes")]
     #[arg(value_parser = value_parser!(u16).range(1..=i64::from(CLIENTS_MAX)))]
     clients: u16,
@@ -53,7 +52,7 @@ pub(crate) async fn run(args: ScaleArgs) -> anyhow::Result<bool> {
          remove nothing.\nA session has {} steps and on average {} bytes of values.\n",
         bench::build(),
         work::STEPS,
-        work::SESSION_BYTES
+        Workload::Agent.session_bytes()
     ));
     line(
         "| nodes | shards | steps/s | CPU per step: all nodes, each | written per step and node \

@@ -10,22 +10,20 @@ use std::{
 
 use anyhow::{Context as _, ensure};
 use clap::{Args, ValueEnum, value_parser};
-use sdk::starter::Starter;
 use testkit::wait_until;
 use tokio::time::Instant;
 
 use super::cgroup::{Cgroups, Machines, PERCENT_MIN};
 use crate::{
     drive::{self, LoadStats},
-    edge::raise_open_file_limit,
     line,
     peers::{
         load::{Load, System as _},
-        orchestra::{Orchestra, Setup, WEEK, run_session},
+        orchestra::{KeyedStarter, Orchestra, Setup, WEEK},
         turn::{growth, real},
         usage::{Counters, Server},
         vendor::Vendor,
-        work::{self, STEPS, TURNS},
+        work::{self, STEPS, TURNS, Workload},
     },
 };
 
@@ -93,11 +91,10 @@ pub(super) async fn run(args: &GrowthArgs, directory: &Path, seconds: u64) -> an
         // Now, and not after minutes of other measurements.
         Cgroups::create(1)?;
     }
-    raise_open_file_limit()?;
     let program = args.program.clone().map_or_else(testkit::binary, Ok)?;
     let cores = std::thread::available_parallelism().map_or(0, std::num::NonZero::get);
     line(format!("{}; {cores} cores, shared by all; {SHARDS} shards; {seconds} s each.", program.display()));
-    let mut bench = Bench { args, directory, seconds, vendor: Vendor::start().await?, is_met: true };
+    let mut bench = Bench { args, directory, seconds, vendor: Vendor::start(Workload::Agent)?, is_met: true };
     for part in &args.parts {
         match part {
             Part::Work => Box::pin(bench.compare_work(&sizes)).await?,
@@ -213,7 +210,7 @@ impl Bench<'_> {
     /// Starts sessions at the fixed rate, at one node after another, for as long as `work` runs.
     async fn at_fixed_rate(
         &self,
-        starters: &Arc<[Starter]>,
+        starters: &Arc<[KeyedStarter]>,
         work: impl Future<Output = anyhow::Result<()>>,
     ) -> anyhow::Result<LoadStats> {
         let (starters, first) = (Arc::clone(starters), self.vendor.steps());
@@ -223,7 +220,7 @@ impl Bench<'_> {
             let document = 2 * (first + number) + 1;
             async move {
                 let ended =
-                    Box::pin(run_session(&starters[number % starters.len()], work::input(document))).await?;
+                    Box::pin(starters[number % starters.len()].run_session(work::input(document))).await?;
                 ensure!(ended.output == work::text(document, TURNS), "{} has a wrong output", ended.id);
                 Ok(())
             }
