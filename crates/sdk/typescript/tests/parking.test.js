@@ -59,7 +59,9 @@ test("a handler is replayed if another worker has saved a part that it left unsa
 });
 
 test("a timer around waits starts anew in each run, and so does a part that waits", async () => {
-  assert.deepEqual(await runsOf(() => void AbortSignal.timeout(60_000)), [5, null]);
+  // Node.js clears the timer of a signal that it has collected.
+  const signals = [];
+  assert.deepEqual(await runsOf(() => void signals.push(AbortSignal.timeout(60_000))), [5, null]);
   assert.deepEqual(await runsOf(() => clearTimeout(setTimeout(() => {}, 60_000))), [1, null]);
   assert.deepEqual(await runsOf((task) => task.run("a", () => task.signal("go"), { canWait: true })), [2, "go"]);
 });

@@ -157,7 +157,9 @@ test("a start without a key stays in the region of its router", async (t) => {
     serve(`router-${name}`, `region = "${name}"\nlisten = "${router}"\n${regions}`, "router");
     const findsAll = async () => {
       const response = await fetch(`http://${router}/v1/regions`).catch(() => null);
-      return response?.ok && (await response.json()).regions.every((region) => region.acting);
+      // A node that has just started may answer so late that the other region seems 10 ms nearer.
+      const isMeasured = (region) => region.acting && region.round_trip_ms < 8;
+      return response?.ok && (await response.json()).regions.every(isMeasured);
     };
     while (!(await findsAll())) {
       assert(Date.now() < until, `no regions:\n${readFileSync(log)}`);
