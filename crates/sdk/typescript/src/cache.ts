@@ -1,6 +1,7 @@
 /** The saved results of recent tasks. A task that comes back to this worker brings only those that are new. */
 
 import type { Fetch, Fetched, Journal, Part, Save, SavedResult, Task } from "./generated/messages.js";
+import { TransientMap } from "./transient.js";
 
 /** Maximum memory for the results of all tasks. Those that were used longest ago give way. */
 const BYTES_MAX = 256 << 20;
@@ -19,7 +20,7 @@ interface Entry {
 export class Cache {
   readonly #bytesMax: number;
   /** By the keys of their journals, in the order of their last use. */
-  readonly #entries = new Map<string, Entry>();
+  readonly #entries = new TransientMap<Entry>();
   /** The keys by the ids of their tasks. */
   readonly #keys = new Map<string, string>();
   #bytes = 0;
@@ -56,9 +57,7 @@ export class Cache {
     const kept = this.#take(journal.key);
     const entry = save.after === 0 ? empty(save.task) : kept;
     if (!entry || entry.task !== save.task || entry.results.length !== save.after) return;
-    // Of a description, a replay needs only the kind.
-    const results = save.results.map(({ part, ...rest }) => ({ ...rest, part: part && ({ kind: part.kind } as Part) }));
-    extend(entry, results, journal.mark);
+    extend(entry, save.results.map(forReplay), journal.mark);
     this.#put(journal.key, entry);
   }
 
@@ -77,9 +76,8 @@ export class Cache {
   }
 
   #take(key: string): Entry | undefined {
-    const entry = this.#entries.get(key);
+    const entry = this.#entries.take(key);
     if (!entry) return undefined;
-    this.#entries.delete(key);
     this.#keys.delete(entry.task);
     this.#bytes -= entry.bytes;
     return entry;
@@ -100,6 +98,11 @@ export class Cache {
 
 function empty(task: string): Entry {
   return { task, results: [], mark: "", bytes: 0 };
+}
+
+/** Of a description, a replay needs only the kind. */
+function forReplay(result: SavedResult): SavedResult {
+  return result.part ? { ...result, part: { kind: result.part.kind } as Part } : result;
 }
 
 function extend(entry: Entry, results: SavedResult[], mark: string): void {

@@ -5,7 +5,7 @@ import { type Duration, timeLimit } from "./duration.js";
 import { cut, encode, TaskFailed } from "./failure.js";
 import type { Value } from "./json.js";
 import { checkName, required } from "./names.js";
-import { type Order, scopes } from "./order.js";
+import { scopes } from "./order.js";
 import type { Run } from "./parking.js";
 import type { Ending } from "./parts.js";
 import { checkValueName } from "./published.js";
@@ -16,12 +16,41 @@ import { Updates } from "./updates.js";
 
 const PROMPT_BYTES_MAX = 4 << 10;
 
-const tasks = new WeakMap<Order, Task>();
+const SOURCES = Symbol("sources");
+
+/** What the changing properties of a task are read from. */
+interface Sources {
+  readonly run: Run;
+  readonly updates: Updates;
+  turn?: Turn;
+}
+
+type Getter<T> = PropertyDescriptor & { get(): T };
+
+function changing<T>(read: (sources: Sources) => T, enumerable = true): Getter<T> {
+  return {
+    enumerable,
+    configurable: true,
+    get(this: { [SOURCES]: Sources }) {
+      return read(this[SOURCES]);
+    },
+  };
+}
+
+/** All tasks share these getters. V8 puts each new one into the old generation, where it would keep its run alive. */
+const CHANGING = {
+  id: changing(({ run }) => run.assigned.id),
+  traceparent: changing(({ run }) => run.assigned.traceparent),
+  conversation: changing(({ turn }) => turn),
+  history: changing(({ turn }) => turn?.history ?? []),
+  waiting: changing(({ updates }) => updates.questions),
+  // Not enumerable, because it throws.
+  state: changing(({ turn }) => (turn ?? noConversation()).state, false),
+} satisfies { [Name in keyof Task]?: Getter<Task[Name]> };
 
 /** The task whose handler is running this code, also inside parts and callbacks. */
 export function currentTask(): Task | undefined {
-  const scope = scopes.getStore();
-  return scope && tasks.get(scope.order);
+  return scopes.getStore()?.order.task;
 }
 
 /** What the worker adds to a task. */
@@ -32,23 +61,8 @@ export function callHandler(handler: Handler, run: Run, supplied: Supplied): Pro
   const { session, step, queue, attempt } = assigned;
   const { memory_bytes, millicpus } = assigned.resources ?? {};
   const updates = new Updates(parts);
-  let turn: Turn | undefined;
-  const task: Task = {
-    get conversation() {
-      return turn;
-    },
-    get history() {
-      return turn?.history ?? [];
-    },
-    get waiting() {
-      return updates.questions;
-    },
-    get id() {
-      return run.assigned.id;
-    },
-    get traceparent() {
-      return run.assigned.traceparent;
-    },
+  const sources: Sources = { run, updates, turn: undefined };
+  const fixed: Omit<Task, keyof typeof CHANGING> = {
     session,
     step,
     queue,
@@ -125,29 +139,29 @@ export function callHandler(handler: Handler, run: Run, supplied: Supplied): Pro
     renew: (input) => {
       const text = encode(input, "the new input");
       const renew = () => {
+        const { turn } = sources;
         if (turn && !turn.isInPart) heard(turn.saveState("renew"));
         return parts.renew(text);
       };
       const isHeldUp = updates.isBusy && !parts.isInPart;
       return heard(isHeldUp ? updates.finish("started over").then(renew) : renew()) as Promise<never>;
     },
-    state: {},
   };
-  // Not enumerable, because it throws.
-  Object.defineProperty(task, "state", { enumerable: false, get: () => (turn ?? noConversation()).state });
+  Object.defineProperty(fixed, SOURCES, { value: sources });
+  const task = Object.defineProperties(fixed, CHANGING) as Task;
   const handle = async () => {
     const output = await handler(task);
     if (updates.isBusy) await updates.finish("ended");
     return output;
   };
   const takeTurn = async () => {
-    turn = new Turn(task, parts.strands, await task.run(OPENING, () => ({})), supplied.callConversation);
-    parts.turn = turn;
+    const turn = new Turn(task, parts.strands, await task.run(OPENING, () => ({})), supplied.callConversation);
+    parts.turn = sources.turn = turn;
     const output = await turn.run(handle);
     await turn.end(output);
     return output;
   };
-  tasks.set(parts.order, task);
+  parts.order.task = task;
   return parts.execute(() => (parts.has(OPENING) ? takeTurn() : handle()));
 }
 

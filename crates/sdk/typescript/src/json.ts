@@ -173,7 +173,7 @@ class Writer {
 
   /** A value with `toJSON` has chosen its form itself. */
   #convert(value: unknown, key: string | number): unknown {
-    if (value === undefined || value === null) return value;
+    if (value === undefined || value === null || isScalar(value)) return value;
     if (types.isDate(value) && Number.isNaN(value.getTime())) this.#refuse("is an invalid Date", "use null");
     const { toJSON } = value as { toJSON?: unknown };
     const converted: unknown = typeof toJSON === "function" ? toJSON.call(value, String(key)) : value;
@@ -267,6 +267,11 @@ class Writer {
       .slice(0, PATH_LENGTH_MAX);
     throw new TypeError(`${this.#what} is not JSON: ${path ? `$${path}` : "it"} ${problem}; ${remedy}`);
   }
+}
+
+/** As in `JSON.stringify`, these are never asked for `toJSON`. */
+function isScalar(value: unknown): boolean {
+  return typeof value === "string" || typeof value === "number" || typeof value === "boolean";
 }
 
 /** Whether an object is more than its properties. */

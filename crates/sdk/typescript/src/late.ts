@@ -31,15 +31,16 @@ export class Bill {
   }
 
   noteSent(save: Save): void {
-    for (const usage of usages(save)) this.#unsent.delete(usage);
+    if (this.#unsent.size > 0) for (const usage of usages(save)) this.#unsent.delete(usage);
   }
 
   close(): void {
     this.#isClosed = true;
+    if (this.#unsent.size === 0) return;
     // The cluster refuses parts without results, and counts their calls.
     const part = (usage: ModelUsage) => ({ kind: "", input_json: "", duration_ms: 0, usage, items: [] });
     const results = [...this.#unsent].map((usage) => ({ name: "", failure_json: "", part: part(usage) }));
-    if (results.length > 0) this.#send({ task: this.#task, after: this.#position, results });
+    this.#send({ task: this.#task, after: this.#position, results });
     this.#position += results.length;
     this.#unsent.clear();
   }

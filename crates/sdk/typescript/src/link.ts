@@ -7,14 +7,14 @@ import type { ClientDuplexStream, Client as Connection, Metadata } from "@grpc/g
 import { type Draft, method } from "./connection.js";
 import type { FromWorker, Piece, ToWorker } from "./generated/messages.js";
 import { VALUE_BYTES_MAX } from "./json.js";
-import { asField, Outbox } from "./outbox.js";
+import { type Layout, Outbox } from "./outbox.js";
 
 const PIECE_BYTES_MAX = 1 << 20;
 /** A value at its limit, and the smaller ones that are saved with it. */
 const JOINED_BYTES_MAX = VALUE_BYTES_MAX + (2 << 20);
 const WORK = method("Work");
-/** The numbers of `FromWorker.batch` and `WorkerBatch.messages`. */
-const [BATCH, MESSAGES] = [11, 1];
+/** `WorkerBatch.messages` in `FromWorker.batch`. */
+const BATCH: Layout = { repeated: 1, outer: 11 };
 
 export class Link {
   readonly #stream: ClientDuplexStream<Buffer, ToWorker>;
@@ -34,11 +34,7 @@ export class Link {
   }
 
   useBatches(): void {
-    this.#outbox.batcher = (messages) =>
-      asField(
-        BATCH,
-        messages.flatMap((message) => asField(MESSAGES, [message])),
-      );
+    this.#outbox.layout = BATCH;
   }
 
   /** Whether messages are waiting to be sent. */

@@ -17,7 +17,8 @@ export function required(name: string, what: string): string {
 
 export function checkName(name: string, kind: Kind): void {
   // The name of a part is shortened, but that of a signal is what its sender gives.
-  if (cut(name, kind === "signal" ? NAME_BYTES_MAX : Number.POSITIVE_INFINITY) === name) return;
+  const isValid = typeof name === "string" && name.isWellFormed();
+  if (isValid && (kind !== "signal" || Buffer.byteLength(name) <= NAME_BYTES_MAX)) return;
   const limit = kind === "signal" ? ` of at most ${NAME_BYTES_MAX} bytes` : "";
   const message = `${JSON.stringify(String(name))}: expected a name that is a string of valid Unicode${limit}`;
   throw new TaskFailed(message, { code: "invalid_name", permanent: true });

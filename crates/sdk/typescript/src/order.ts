@@ -9,12 +9,15 @@
 
 import { AsyncLocalStorage, createHook, executionAsyncResource } from "node:async_hooks";
 import { subscribe } from "node:diagnostics_channel";
+import { promiseHooks } from "node:v8";
+import type { Scope } from "./scope.js";
+import type { Task } from "./task.js";
 
 /** Knowledge of older calls is dropped, which can refuse a handler but never mislead one. */
 const CALLS_MAX = 64;
 
-/** The types of the resources that cannot delay a branch for long. */
-const PROMPT_TYPES = new Set(["PROMISE", "TickObject", "Microtask", "Immediate"]);
+/** The types of the callbacks that cannot delay a branch for long. */
+const PROMPT_TYPES = new Set(["TickObject", "Microtask", "Immediate"]);
 
 /** The place of a call in the order. */
 export interface Position {
@@ -30,16 +33,6 @@ interface Past {
   readonly calls: readonly Position[];
 }
 
-/** The handler, or a part: what makes calls. */
-export interface Scope {
-  /** Stands for the run of the handler. */
-  readonly order: Order;
-  /** How the stored names of its calls begin. */
-  readonly prefix: string;
-  /** The latest call of each name. */
-  readonly latest: Map<string, Position>;
-}
-
 /** The scope of the code that runs now. */
 export const scopes = new AsyncLocalStorage<Scope>();
 
@@ -50,30 +43,58 @@ type Resource = { [PAST]?: Past };
 type Timer = { _destroyed?: boolean };
 /** Callbacks that continue a stretch, as promises do. */
 const microtasks = new WeakSet<object>();
-/** The runs that have made a call. Without any, the hooks are off, since they slow down all promises. */
-const traced = new Set<Order>();
+/** The number of runs that have made a call. Without any, the hooks are off, since they slow down all promises. */
+let traced = 0;
+let stopHooks = () => {};
 let stretch = 0;
 let depth = 0;
 
-const hook = createHook({
-  init(_id, type, _trigger, resource: Resource) {
+/** Gives a new promise or callback the past of the code that makes it. Returns the scope of that, if it is traced. */
+function remember(resource: object): Scope | undefined {
+  const scope = scopes.getStore();
+  if (!scope?.order.isTraced) return undefined;
+  (resource as Resource)[PAST] = scope.order.past;
+  return scope;
+}
+
+function enter(resource: object): void {
+  depth++;
+  const past = (resource as Resource)[PAST];
+  past?.order.learn(past);
+}
+
+function leave(): void {
+  depth = Math.max(0, depth - 1);
+}
+
+const callbackHook = createHook({
+  // V8's own hooks follow promises at a fraction of the cost.
+  trackPromises: false,
+  init(_id, type, _trigger, resource) {
     if (type === "TickObject" || type === "Microtask") microtasks.add(resource);
-    const scope = scopes.getStore();
-    if (!scope || !traced.has(scope.order)) return;
-    resource[PAST] = scope.order.past;
+    const scope = remember(resource);
+    if (!scope) return;
     if (!PROMPT_TYPES.has(type)) scope.order.hasTimerOrIo = true;
     if (type === "Timeout" && !scope.prefix) scope.order.timers?.add(resource as Timer);
   },
   before() {
     const resource = executionAsyncResource();
-    if (depth++ === 0 && !(resource instanceof Promise || microtasks.has(resource))) stretch++;
-    const past = (resource as Resource)[PAST];
-    past?.order.learn(past);
+    if (depth === 0 && !microtasks.has(resource)) stretch++;
+    enter(resource);
   },
-  after() {
-    depth = Math.max(0, depth - 1);
-  },
+  after: leave,
 });
+
+/** Returns a function that stops them. */
+function startHooks(): () => void {
+  depth = 0;
+  callbackHook.enable();
+  const stopPromiseHooks = promiseHooks.createHook({ init: remember, before: enter, after: leave });
+  return () => {
+    callbackHook.disable();
+    stopPromiseHooks();
+  };
+}
 
 // The hook does not see a `fetch` over a connection that is open already.
 subscribe("undici:request:create", () => {
@@ -89,6 +110,9 @@ export class Order {
   /** The start of the handler is turn 0. */
   #turn = -1;
   #isInTurn = false;
+  #isTraced = false;
+  /** What its handler was given. */
+  task?: Task;
   /** The timers that were set outside of parts, if they are watched. */
   timers?: Set<Timer>;
   /** Whether the run is known to have started anything that may delay a branch. */
@@ -98,6 +122,10 @@ export class Order {
   watchTimers(): void {
     this.timers ??= new Set();
     this.trace();
+  }
+
+  get isTraced(): boolean {
+    return this.#isTraced;
   }
 
   get hasTimer(): boolean {
@@ -121,7 +149,7 @@ export class Order {
 
   /** Notes a call that is made now. */
   call(): Position {
-    if (!traced.has(this)) this.trace();
+    this.trace();
     if (this.#isInTurn) return { turn: this.#turn };
     const position = { turn: Number.POSITIVE_INFINITY };
     this.#know(this.past.turn, [...this.past.calls, position]);
@@ -141,22 +169,20 @@ export class Order {
 
   learn(other: Past): void {
     const { past } = this;
-    if (other === past) return;
+    if (other === past || (other.turn <= past.turn && other.calls.length === 0)) return;
     const news = other.calls.filter((call) => !this.follows(call));
     if (other.turn > past.turn || news.length) this.#know(Math.max(past.turn, other.turn), [...news, ...past.calls]);
   }
 
   close(): void {
-    if (traced.delete(this) && traced.size === 0) hook.disable();
+    if (this.#isTraced && --traced === 0) stopHooks();
+    this.#isTraced = false;
   }
 
   /** Follows its promises and callbacks until the next `close`. */
   trace(): void {
-    if (traced.size === 0) {
-      depth = 0;
-      hook.enable();
-    }
-    traced.add(this);
+    if (!this.#isTraced && traced++ === 0) stopHooks = startHooks();
+    this.#isTraced = true;
   }
 
   #know(turn: number, calls: readonly Position[]): void {

@@ -8,15 +8,18 @@ import type { Writable } from "node:stream";
 /** With what surrounds each message, a batch stays below 1 MiB. */
 const BATCH_BYTES_MAX = 512 << 10;
 
-/** Makes one encoded message of several, in pieces. */
-export type Batcher = (messages: Buffer[]) => Uint8Array[];
+/** The numbers of the fields, below 16, in which a batch has its messages: a repeated one, and any around that. */
+export interface Layout {
+  readonly repeated: number;
+  readonly outer?: number;
+}
 
 export class Outbox {
   readonly #stream: Writable;
   #queue: Buffer[] = [];
   #bytes = 0;
   /** Set once the node has said that it takes batches. */
-  batcher?: Batcher;
+  layout?: Layout;
 
   constructor(stream: Writable) {
     this.#stream = stream;
@@ -25,25 +28,41 @@ export class Outbox {
   /** A message that `isAlone` must not be in a batch. */
   send(message: Buffer, isAlone = false): void {
     if (this.#bytes + message.length > BATCH_BYTES_MAX || isAlone) this.#flush();
-    if (!this.batcher || isAlone || message.length > BATCH_BYTES_MAX) {
+    if (!this.layout || isAlone || message.length > BATCH_BYTES_MAX) {
       this.#stream.write(message);
       return;
     }
-    this.#bytes += message.length + 4;
+    this.#bytes += headLength(message.length) + message.length;
     if (this.#queue.push(message) === 1) setImmediate(() => this.#flush());
   }
 
   #flush(): void {
-    if (!this.batcher || this.#queue.length === 0) return;
-    if (this.#stream.writable) this.#stream.write(Buffer.concat(this.batcher(this.#queue)));
+    if (!this.layout || this.#queue.length === 0) return;
+    if (this.#stream.writable) this.#stream.write(this.#batch(this.layout));
     [this.#queue, this.#bytes] = [[], 0];
+  }
+
+  #batch({ repeated, outer }: Layout): Buffer {
+    const batch = Buffer.allocUnsafe((outer ? headLength(this.#bytes) : 0) + this.#bytes);
+    let at = outer ? writeHead(batch, 0, outer, this.#bytes) : 0;
+    for (const message of this.#queue) {
+      at = writeHead(batch, at, repeated, message.length);
+      batch.set(message, at);
+      at += message.length;
+    }
+    return batch;
   }
 }
 
-/** Encodes a field with a number below 16, whose value is a message that is already encoded, in pieces. */
-export function asField(number: number, pieces: Uint8Array[]): Uint8Array[] {
-  const head = [(number << 3) | 2];
-  let rest = pieces.reduce((sum, { length }) => sum + length, 0);
-  for (; rest > 0x7f; rest >>>= 7) head.push((rest & 0x7f) | 0x80);
-  return [Uint8Array.of(...head, rest), ...pieces];
+/** Writes the number and the length of a field whose value is a message, and returns where that begins. */
+function writeHead(batch: Buffer, start: number, number: number, length: number): number {
+  let at = batch.writeUInt8((number << 3) | 2, start);
+  let rest = length;
+  for (; rest > 0x7f; rest >>>= 7) at = batch.writeUInt8((rest & 0x7f) | 0x80, at);
+  return batch.writeUInt8(rest, at);
+}
+
+/** A byte for the number, and one for each seven bits of the length. */
+function headLength(length: number): number {
+  return 1 + Math.ceil((32 - Math.clz32(length | 1)) / 7);
 }

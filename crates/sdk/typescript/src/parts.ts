@@ -13,7 +13,7 @@ import type { ModelUsage, Outcome, PartItem, SavedResult, TaskFailure } from "./
 import { ambiguous, type Entry, increment, isPaid, Journal, type Kind, type Place } from "./journal.js";
 import { parse } from "./json.js";
 import { checkName, innerPrefix } from "./names.js";
-import { Order, type Position, type Scope, scopes } from "./order.js";
+import { Order, type Position, scopes } from "./order.js";
 import { breathe, isOverdue } from "./pace.js";
 import { Alarm, type Answer, answerable, never, signaled, thrower } from "./promises.js";
 import { Publisher } from "./published.js";
@@ -22,6 +22,7 @@ import { failureData, isAnyOf, raised } from "./raises.js";
 import { Report } from "./report.js";
 import { batches, replay } from "./results.js";
 import { retrying } from "./retry.js";
+import { Scope } from "./scope.js";
 import { changed, repeated, skipped } from "./skipped.js";
 import { isLong, parseInSlices } from "./slices.js";
 import { Strands, strands, type Traits } from "./strands.js";
@@ -74,7 +75,7 @@ export interface Made extends Pick<Wait, "stored" | "awaited" | "options"> {
 export type Ending = { outcome: Draft<Outcome> } | { error: unknown };
 
 /** A call that has no saved result. */
-interface Call extends Wait {
+export interface Call extends Wait {
   /** For a part. */
   readonly begin?: () => void;
   /**
@@ -83,13 +84,6 @@ interface Call extends Wait {
   readonly isUnsaved?: boolean;
   readonly traits?: Traits;
   readonly place?: Place;
-}
-
-/** A part whose function has begun. */
-interface Running {
-  readonly call: Call;
-  readonly options: PartOptions;
-  readonly report: Report;
 }
 
 /** A part whose function has ended. */
@@ -114,19 +108,11 @@ export class Parts {
   /** Set in a conversation, whose state other turns may change during a wait. */
   turn?: { beforeWait(name: string): Promise<void>; afterWait(name: string, letsPass?: boolean): Promise<void> };
   readonly order = new Order();
-  readonly #root: Scope = { order: this.order, prefix: "", latest: new Map() };
-  /** The parts by their scopes. */
-  readonly #owners = new WeakMap<Scope, Running>();
-  /** Parts that got a refusal in place of a result. What they make of it must not be saved. */
-  readonly #spoiled = new WeakSet<Scope>();
-  /** The scopes of parts that have failed. */
-  readonly #failed = new WeakSet<Scope>();
-  /** Scopes in which results that are passed over may follow from a part that has ended unsaved, or from a retry. */
-  readonly #rerun = new WeakSet<Scope>();
+  readonly #root = new Scope(this.order, "");
   #deliveredAt = performance.now();
   /** The saved results that are too long to be parsed within a turn. */
   #long: SavedResult[] = [];
-  /** The values of long results, until they are delivered. */
+  /** The values that need no parsing any more, until they are delivered. */
   readonly #parsed = new Map<SavedResult, unknown>();
   #count = 0;
   #requested: Call[] = [];
@@ -236,8 +222,7 @@ export class Parts {
       for (;;) {
         this.#alarm.reset();
         this.#host.canceled.throwIfAborted();
-        if (await this.#advance()) continue;
-        const ending = await this.#idle();
+        const ending = await (this.#advance() ?? this.#idle());
         if (ending) return ending;
       }
     } catch (error) {
@@ -254,6 +239,7 @@ export class Parts {
     }
   }
 
+  /** Being `async`, it adopts its result a microtask later, and so comes after the calls that are made beside it. */
   async run(name: string, work: () => unknown, options: PartOptions = {}): Promise<unknown> {
     const attempts =
       options.retry && retrying(work, options, this.#host.canceled, () => !this.#ending && !this.#refusal);
@@ -262,8 +248,7 @@ export class Parts {
     if (!call) return promise;
     const [{ askRecorded }, real] = [this.#host, attempts ?? work];
     const chosen = askRecorded ? inTrial(askRecorded, name, call.stored, real, options) : real;
-    // This function goes on in the context of its caller, which the loop does not have.
-    void gate.then(() => this.#work(call, chosen, options));
+    void this.#work(gate, call, chosen, options);
     return promise;
   }
 
@@ -340,7 +325,7 @@ export class Parts {
 
   /** For each held part that would begin in the midst of the saved results: the names of those that follow. */
   skipped(): Map<string, string[]> {
-    const held = ([...this.#waits.pending] as Call[]).filter(({ begin, scope }) => begin && !this.#rerun.has(scope));
+    const held = ([...this.#waits.pending] as Call[]).filter(({ begin, scope }) => begin && !scope.isRerun);
     const found = held.map(({ stored, place }) => [stored, skipped(place).map(({ name }) => name)] as const);
     return new Map(found.filter(([, names]) => names.length > 0));
   }
@@ -391,7 +376,7 @@ export class Parts {
   }
 
   reportUsage(usage: Usage): void {
-    const part = this.#owners.get(this.#scope());
+    const { part } = this.#scope();
     if (!part) throw new TypeError("reportUsage: call it inside the part that calls the model, so that it counts once");
     const reported = part.report.add(usage);
     this.#host.noteUsage?.(reported);
@@ -399,7 +384,7 @@ export class Parts {
 
   /** Sets the items of the part that is running. */
   keepItems(items: PartItem[]): void {
-    const part = this.#owners.get(this.#scope());
+    const { part } = this.#scope();
     if (part) part.report.items = items;
   }
 
@@ -433,7 +418,7 @@ export class Parts {
       return { promise };
     }
     if (!action) return {};
-    if (action.isUnsaved) this.#rerun.add(scope);
+    if (action.isUnsaved) scope.isRerun = true;
     const call = { scope, stored, kind, answer, options, place: this.#journal.place(scope.prefix), ...action };
     this.#requested.push(call);
     return { promise, call };
@@ -457,7 +442,7 @@ export class Parts {
     const { canceled } = this.#host;
     const reason: unknown = this.#refusal ?? (canceled.aborted ? canceled.reason : undefined);
     if (reason !== undefined) {
-      this.#spoil(scope);
+      scope.spoil();
       return this.#refusals++ < REFUSALS_MAX ? Promise.reject(reason) : never();
     }
     // A part that is running may finish its work.
@@ -465,7 +450,7 @@ export class Parts {
   }
 
   #checkWait(scope: Scope, what: string): void {
-    const part = this.#around(scope).find(({ options }) => what === "renew" || !options.canWait);
+    const part = scope.around.find(({ options }) => what === "renew" || !options.canWait);
     if (!part) return;
     const message = `\`task.${what}\` was called inside the part ${JSON.stringify(part.call.stored)}, which cannot wait; call it between parts`;
     throw new TaskFailed(message, { code: "wait_in_part", permanent: true });
@@ -488,22 +473,12 @@ export class Parts {
     try {
       return act();
     } catch (error) {
-      this.#spoil(scope);
+      scope.spoil();
       this.#refusal ??= error as TaskFailed;
       this.#end({ error });
       this.#ending = { error: this.#refusal };
       throw error;
     }
-  }
-
-  #spoil(scope: Scope): void {
-    for (const outer of [scope, ...this.#around(scope).map(({ call }) => call.scope)]) this.#spoiled.add(outer);
-  }
-
-  /** The parts that a scope is within, the nearest first. */
-  #around(scope: Scope): Running[] {
-    const part = this.#owners.get(scope);
-    return part ? [part, ...this.#around(part.call.scope)] : [];
   }
 
   #end(ending: Ending | Promise<Ending>): void {
@@ -512,13 +487,14 @@ export class Parts {
     this.#alarm.ring();
   }
 
-  async #work(call: Call, work: () => unknown, options: PartOptions): Promise<void> {
+  async #work(gate: Promise<unknown>, call: Call, work: () => unknown, options: PartOptions): Promise<void> {
+    // This function goes on in the context of its caller, which the loop does not have.
+    await gate;
     const { stored: name } = call;
-    const scope: Scope = { order: this.order, prefix: innerPrefix(name), latest: new Map() };
     const report = new Report(options);
-    this.#owners.set(scope, { call, options, report });
+    const scope = new Scope(this.order, innerPrefix(name), { call, options, report });
     // An earlier run may have needed more attempts, each with parts of its own.
-    if (options.retry) this.#rerun.add(scope);
+    if (options.retry) scope.isRerun = true;
     let finished: Finished;
     try {
       const output = await scopes.run(scope, work);
@@ -527,7 +503,9 @@ export class Parts {
         typeof text === "string" ? text : await text.catch((error) => this.#fatally(scope, thrower(error)));
       const result = { name, output_json, failure_json: "", part: report.finish() };
       finished = { call, result, notes: report.earlierCalls() };
-      if (isLong(output_json)) this.#parsed.set(finished.result, await parseInSlices(output_json));
+      // A string is read back as it was, and nobody can change it meanwhile.
+      if (typeof output === "string") this.#parsed.set(result, output);
+      else if (isLong(output_json)) this.#parsed.set(result, await parseInSlices(output_json));
     } catch (error) {
       const failed = failure(error, "failed");
       const failure_json = failureData(error, options.raises);
@@ -535,13 +513,13 @@ export class Parts {
       const isSaved = isAnyOf(error, options.unsaved);
       const fail = thrower(isSaved ? error : raised(failed, failure_json, options.raises, error));
       finished = { call, result, notes: report.earlierCalls(), fail, isSaved };
-      this.#failed.add(scope);
+      scope.hasFailed = true;
     }
     this.#running.delete(call);
     if (this.#isClosed && !this.#refusal) return;
-    if (this.#spoiled.has(scope) || this.#isClosed) {
+    if (scope.isSpoiled || this.#isClosed) {
       const reason: unknown = this.#refusal ?? this.#host.canceled.reason;
-      this.#spoil(call.scope);
+      call.scope.spoil();
       call.answer(thrower(reason));
     } else {
       this.#finished.push(finished);
@@ -569,59 +547,60 @@ export class Parts {
     });
   }
 
-  /** Does the next thing that needs no waiting, and returns whether there was any. */
-  async #advance(): Promise<boolean> {
+  /** Does the next thing that needs no waiting, if there is any. */
+  #advance(): Promise<void> | undefined {
     const fulfilled = this.strands.fulfilled;
-    if (fulfilled) {
-      await this.#turn(() => this.interrupt(fulfilled.answer, true));
-      return true;
-    }
+    if (fulfilled) return this.#turn(() => this.interrupt(fulfilled.answer, true));
     const published = this.#publisher.take();
-    if (published.length > 0) {
-      await this.#send(published);
-      return true;
-    }
+    if (published.length > 0) return this.#send(published);
     const isPatient = this.#patience > 0 && !this.#ending;
     const deliver = this.#journal.take(isPatient);
-    if (deliver) {
-      await this.#deliver(deliver);
-      return true;
-    }
+    if (deliver) return this.#deliver(deliver);
     const isDue = (call: Call) => call.isUnsaved || this.#journal.isReplayed(call.scope.prefix, isPatient);
     const due = this.#requested.filter((call) => isDue(call) && !this.#mayRepeat(call));
-    if (due.length > 0) {
-      // A part that ends unsaved has to run again before the handler comes to the question that follows it.
-      const isSettled = ![...due, ...this.#running].some(({ isUnsaved }) => isUnsaved);
-      for (const { scope, stored, begin } of due) {
-        if (begin && isSettled) this.#journal.checkObjections(scope.prefix, stored);
-      }
-      // The next worker must not take another way than this one.
-      await this.#save([]);
-      await this.#turn(() => this.#begin(due));
-      return true;
-    }
+    if (due.length > 0) return this.#admit(due);
     const next = this.#finished[0];
-    if (!next) return false;
-    if (!next.isSaved && next.fail) this.#failures.push(next);
-    else if (!next.isSaved) await this.#saveOutputs();
+    return next && this.#conclude(next);
+  }
+
+  /** Lets calls begin that have no saved results. */
+  #admit(calls: Call[]): Promise<void> {
+    // A part that ends unsaved has to run again before the handler comes to the question that follows it.
+    if (!calls.some(isUnsaved) && !this.#running.values().some(isUnsaved)) {
+      for (const { scope, stored, begin } of calls) if (begin) this.#journal.checkObjections(scope.prefix, stored);
+    }
+    const begin = () => this.#turn(() => this.#begin(calls));
+    // The next worker must not take another way than this one.
+    return this.#save([])?.then(begin) ?? begin();
+  }
+
+  /** Delivers the first of the finished parts. An output is saved before, together with those that follow it. */
+  async #conclude(next: Finished): Promise<void> {
+    if (!next.isSaved && next.fail) {
+      this.#failures.push(next);
+    } else if (!next.isSaved) {
+      const end = this.#finished.findIndex(({ fail }) => fail);
+      const outputs = this.#finished.slice(0, end < 0 ? undefined : end);
+      await this.#save(outputs);
+      for (const output of outputs) output.isSaved = true;
+    }
     this.#finished.shift();
     const { scope } = next.call;
     let [hadFailed, requested] = [false, 0];
     await this.#deliver(() => {
       // Within the turn, because a timer may make a call before that begins.
-      [hadFailed, requested] = [this.#failed.has(scope), this.#requested.length];
+      [hadFailed, requested] = [scope.hasFailed, this.#requested.length];
       next.call.answer(next.fail ?? (() => this.#value(next.result)));
     });
     // The number of that call depends on this delivery, so the next attempt has to repeat it.
     next.hasSequel = hadFailed && this.#requested.slice(requested).some((call) => call.scope === scope);
-    return true;
   }
 
   /** Whether a call has to wait for another branch to ask for a result. Throws once that has taken too long. */
   #mayRepeat(call: Call): boolean {
     if (!isPaid(call.options?.kind) || this.#host.allowsRepeats) return false;
-    const calls = [call, ...this.#around(call.scope).map((part) => part.call)];
-    const places = calls.filter(({ scope }) => !this.#rerun.has(scope)).map(({ place }) => place);
+    const calls = [call, ...call.scope.around.map((part) => part.call)];
+    const places = calls.filter(({ scope }) => !scope.isRerun).map(({ place }) => place);
     const result = repeated(places, () => this.#journal.hasNamesake(call.stored));
     if (!result) return false;
     const hasOthers = this.#finished.length > 0 || [...this.#running].some((other) => !calls.includes(other));
@@ -650,7 +629,7 @@ export class Parts {
     this.#requested = this.#requested.filter((call) => !begun.has(call));
     for (const call of calls) {
       if (this.#refusal) {
-        this.#spoil(call.scope);
+        call.scope.spoil();
         call.answer(thrower(this.#refusal));
       } else if (call.begin && call.scope === this.#root && this.#host.mayBegin?.(call.stored) === false) {
         this.#waits.begin({ ...call, awaited: {}, isShared: true });
@@ -668,9 +647,7 @@ export class Parts {
   async #idle(): Promise<Ending | undefined> {
     const { grace } = this.#host;
     // A part that waits ends with this run, and runs again in the next.
-    const waiting = new Set(
-      [...this.#waits.pending].flatMap(({ scope }) => this.#around(scope).map(({ call }) => call)),
-    );
+    const waiting = new Set([...this.#waits.pending].flatMap(({ scope }) => scope.around.map(({ call }) => call)));
     const isBusy = [...waiting].filter((call) => this.#running.has(call)).length < this.#running.size;
     const running = () => names([...this.#running].filter((call) => !waiting.has(call)));
     if (this.#ending) {
@@ -701,23 +678,18 @@ export class Parts {
     return undefined;
   }
 
-  /** Saves the outputs at the head of the queue. */
-  async #saveOutputs(): Promise<void> {
-    const end = this.#finished.findIndex(({ fail }) => fail);
-    const outputs = this.#finished.slice(0, end < 0 ? undefined : end);
-    await this.#save(outputs);
-    for (const output of outputs) output.isSaved = true;
-  }
-
   /** Saves results, after the failures that the handler has gone on from. Throws if the cluster refuses. */
-  async #save(next: Finished[], isBeforeWait = false): Promise<void> {
+  #save(next: Finished[], isBeforeWait = false): Promise<void> | undefined {
     // A handler that has ended has not gone on, nor has a part that has failed: the next attempt tries these again.
-    const goesOn = (scope: Scope) => (scope === this.#root ? !this.#ending : !this.#failed.has(scope));
+    const goesOn = (scope: Scope) => (scope === this.#root ? !this.#ending : !scope.hasFailed);
     const failures = this.#failures.splice(0).filter(({ call, hasSequel }) => hasSequel || goesOn(call.scope));
-    if (failures.length + next.length === 0 && !isBeforeWait) return;
-    const ended = [...failures, ...next];
-    if (ended.some(({ notes }) => notes.length > 0)) this.#journal.needFormat();
-    await this.#send(ended.flatMap(({ notes, result }) => [...notes, result]));
+    if (failures.length + next.length === 0 && !isBeforeWait) return undefined;
+    const results: SavedResult[] = [];
+    for (const { notes, result } of failures.concat(next)) {
+      if (notes.length > 0) this.#journal.needFormat();
+      results.push(...notes, result);
+    }
+    return this.#send(results);
   }
 
   async #send(results: SavedResult[]): Promise<void> {
@@ -730,6 +702,10 @@ export class Parts {
       this.#count += batch.length;
     }
   }
+}
+
+function isUnsaved(call: Call): boolean {
+  return Boolean(call.isUnsaved);
 }
 
 function isPlain({ begin, options }: Call): boolean {

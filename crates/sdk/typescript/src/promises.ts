@@ -16,8 +16,8 @@ export function answerable(): [Promise<unknown>, Answer] {
 }
 
 export function signaled(): [Promise<unknown>, () => void] {
-  const [promise, answer] = answerable();
-  return [promise, () => answer(() => {})];
+  const { promise, resolve } = Promise.withResolvers<void>();
+  return [promise, resolve];
 }
 
 export function thrower(error: unknown): () => never {

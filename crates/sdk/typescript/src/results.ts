@@ -11,19 +11,25 @@ import type { Decision, PartOptions } from "./task.js";
 /** A batch ends with the result that makes it this large, so that a value at its limit still fits into a message. */
 const SAVE_BYTES_MAX = 256 << 10;
 
-export function* batches(results: SavedResult[]): Generator<SavedResult[]> {
-  let batch: SavedResult[] = [];
-  let bytes = 0;
+export function batches(results: SavedResult[]): SavedResult[][] {
+  if (results.length === 1) return [results];
+  const found: SavedResult[][] = [];
+  let bytes = SAVE_BYTES_MAX;
   for (const result of results) {
-    batch.push(result);
-    const texts = [result.output_json, result.failure?.message, result.failure_json, result.part?.input_json];
-    texts.push(...(result.part?.items ?? []).map(({ text }) => text));
-    bytes += texts.reduce((sum, text) => sum + Buffer.byteLength(text ?? ""), NAME_BYTES_MAX);
-    if (bytes < SAVE_BYTES_MAX) continue;
-    yield batch;
-    [batch, bytes] = [[], 0];
+    if (bytes >= SAVE_BYTES_MAX) {
+      found.push([]);
+      bytes = 0;
+    }
+    found.at(-1)?.push(result);
+    bytes += size(result);
   }
-  if (batch.length > 0) yield batch;
+  return found;
+}
+
+function size({ output_json, failure, failure_json, part }: SavedResult): number {
+  const items = part?.items?.map(({ text }) => text) ?? [];
+  const texts = [output_json, failure?.message, failure_json, part?.input_json, ...items];
+  return texts.reduce((sum, text) => sum + Buffer.byteLength(text ?? ""), NAME_BYTES_MAX);
 }
 
 /** What a saved result is to a call. */

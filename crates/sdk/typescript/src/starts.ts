@@ -3,11 +3,11 @@
 import { type ClientDuplexStream, type Client as Connection, type Metadata, status } from "@grpc/grpc-js";
 import { asCallError, type Connector, header, method, type Request } from "./connection.js";
 import type { StartSessionResponse, StartSessionsResponse } from "./generated/messages.js";
-import { asField, Outbox } from "./outbox.js";
+import { type Layout, Outbox } from "./outbox.js";
 
 const STARTS = method("StartSessions");
-/** The number of `StartSessionsRequest.batch`. */
-const BATCH = 6;
+/** `StartSessionsRequest.batch`. */
+const BATCH: Layout = { repeated: 6 };
 /** A node takes no more unanswered requests on a stream. */
 const PENDING_MAX = 1_024;
 /** A larger input would hold up the starts of other callers. */
@@ -48,7 +48,7 @@ export class Starts {
     }
     // A node that takes batches also takes waits.
     const fits = request.wait
-      ? this.#open?.outbox.batcher
+      ? this.#open?.outbox.layout
       : (request.start?.input_json?.length ?? 0) <= INPUT_LENGTH_MAX;
     if (!fits || this.#pending.size >= PENDING_MAX) return undefined;
     const tag = ++this.#tag;
@@ -97,8 +97,7 @@ export class Starts {
     }, IDLE_MS);
     const lose = (error: Error) => this.#open?.stream === stream && this.close(error);
     stream.on("metadata", (metadata: Metadata) => {
-      if (header(metadata, "orchestra-batches"))
-        outbox.batcher = (messages) => messages.flatMap((message) => asField(BATCH, [message]));
+      if (header(metadata, "orchestra-batches")) outbox.layout = BATCH;
     });
     stream.on("data", (received: StartSessionsResponse) => {
       for (const response of received.batch.length > 0 ? received.batch : [received]) this.#answer(response);

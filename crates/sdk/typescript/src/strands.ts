@@ -47,13 +47,14 @@ export class Strands {
   readonly #conditional = new Set<Open>();
 
   begin(answer: Answer, stored: string, traits?: Traits): void {
-    const open = { ...traits, answer, stored, strand: strands.getStore() };
+    const open = { answer, stored, strand: strands.getStore(), ...traits };
     this.#open.set(answer, open);
     if (open.condition) this.#conditional.add(open);
   }
 
   end(answer: Answer): void {
-    this.#conditional.delete(this.#open.get(answer) as Open);
+    const open = this.#open.get(answer);
+    if (open?.condition) this.#conditional.delete(open);
     this.#open.delete(answer);
   }
 

@@ -5,8 +5,9 @@ import { randomInt } from "node:crypto";
 import { cut, failure, withoutStack } from "./failure.js";
 import type { AnswerPiece, PartItem } from "./generated/messages.js";
 import { stringifyWithin } from "./json.js";
-import { type Scope, scopes } from "./order.js";
+import { scopes } from "./order.js";
 import { isAnyOf } from "./raises.js";
+import type { Scope } from "./scope.js";
 import type { PartOptions } from "./task.js";
 
 /** A node keeps no more of a part. */

@@ -4,8 +4,8 @@ import type { Draft } from "./connection.js";
 import { TaskFailed } from "./failure.js";
 import type { Awaited, Outcome } from "./generated/messages.js";
 import type { Kind } from "./journal.js";
-import type { Scope } from "./order.js";
 import { type Answer, thrower } from "./promises.js";
+import type { Scope } from "./scope.js";
 import type { Strands } from "./strands.js";
 import type { PartOptions } from "./task.js";
 

@@ -26,11 +26,12 @@ import { scopes } from "./order.js";
 import { Unsent } from "./output.js";
 import { Parking, RESULTS_MIN, type Run } from "./parking.js";
 import { type Ending, Parts } from "./parts.js";
-import { signaled } from "./promises.js";
+import { Requests } from "./requests.js";
 import { isLong, parseInSlices } from "./slices.js";
 import type { Handler } from "./task.js";
 import { Bearer } from "./tokens.js";
 import { type ToolDefinition, type ToolFunction, Tools } from "./tools.js";
+import { TransientMap } from "./transient.js";
 
 /** The cluster keeps no more of a progress report. */
 const PROGRESS_BYTES_MAX = 1024;
@@ -48,14 +49,6 @@ const SIGNALS = ["SIGINT", "SIGTERM"] as const;
 const REFUSED = [status.INVALID_ARGUMENT, status.PERMISSION_DENIED, status.UNAUTHENTICATED, status.UNIMPLEMENTED];
 
 type Outcome = Draft<messages.Outcome>;
-type Answer = Partial<messages.Saved | messages.Fetched>;
-
-/** A `save` or a `fetch`, and who waits for the node's `saved` or `fetched`. */
-interface Request {
-  readonly message: Pick<messages.FromWorker, "save" | "fetch">;
-  readonly answer: (response: Answer) => void;
-  readonly ended: Promise<unknown>;
-}
 
 export interface WorkerOptions extends ConnectionOptions {
   /** Number of tasks that run at the same time; by default 8. */
@@ -103,12 +96,11 @@ export class Worker {
   readonly #handlers = new Map<string, Handler>();
   readonly #tools = new Map<string, Tools>();
   /** By the ids of their tasks, like all that follow. */
-  readonly #running = new Map<string, AbortController>();
-  readonly #unrecorded = new Map<string, Outcome>();
-  /** A task has one request at a time. */
-  readonly #unanswered = new Map<string, Request>();
+  readonly #running = new TransientMap<AbortController>();
+  readonly #unrecorded = new TransientMap<Outcome>();
   readonly #outputs = new Map<string, Unsent>();
-  readonly #bills = new Map<string, Bill>();
+  readonly #bills = new TransientMap<Bill>();
+  readonly #requests = new Requests((message) => this.#send(message));
   readonly #late = new LateSaves();
   readonly #reports = new Map<string, string>();
   readonly #quietUntil = new Map<string, number>();
@@ -191,8 +183,7 @@ export class Worker {
     } finally {
       clearInterval(renewal);
       ignoreSignals(this);
-      for (const task of this.#running.values()) task.abort();
-      this.#running.clear();
+      for (const task of this.#running.keys()) this.#abort(task, this.#running.take(task));
       this.#parking.clear();
     }
   }
@@ -284,7 +275,7 @@ export class Worker {
     this.#sendOutputs();
     // What was on its way to the last node may not have arrived.
     for (const outcome of this.#unrecorded.values()) this.#send({ outcome });
-    for (const { message } of this.#unanswered.values()) this.#send(message);
+    this.#requests.repeat();
     for (const save of this.#late.repeat()) this.#send({ save });
     if (this.#isLeaving) this.#send({ leaving: {} });
     this.#checkFinished();
@@ -316,25 +307,21 @@ export class Worker {
 
   #receive(url: string, received: messages.ToWorker): void {
     const { task, recorded, revoked, saved, fetched, endpoints } = received;
-    const answer = saved ?? fetched;
     if (task) {
       void this.#run(task);
     } else if (recorded) {
-      this.#unrecorded.delete(recorded);
+      this.#unrecorded.take(recorded);
     } else if (revoked) {
-      this.#unrecorded.delete(revoked);
+      this.#unrecorded.take(revoked);
       this.#closeBill(revoked);
-      this.#running.get(revoked)?.abort();
-      this.#running.delete(revoked);
-      this.#unanswered.delete(revoked);
+      this.#abort(revoked, this.#running.get(revoked));
+      this.#running.take(revoked);
       this.#outputs.delete(revoked);
-    } else if (answer) {
-      const request = this.#unanswered.get(answer.task);
-      if (request?.message[saved ? "save" : "fetch"]) {
-        this.#unanswered.delete(answer.task);
-        request.answer(answer);
-      }
-      if (saved) this.#late.noteAnswer(saved.task);
+    } else if (saved) {
+      this.#requests.answer("save", saved);
+      this.#late.noteAnswer(saved.task);
+    } else if (fetched) {
+      this.#requests.answer("fetch", fetched);
     } else if (endpoints) {
       this.#learn(url, endpoints.endpoints);
     }
@@ -354,12 +341,16 @@ export class Worker {
     if (this.#isFinished) this.#link?.cancel();
   }
 
+  #abort(task: string, controller?: AbortController): void {
+    controller?.abort();
+    this.#requests.drop(task);
+  }
+
   /** Sees to it that the calls of models count which a run leaves behind. */
   #closeBill(task: string): void {
-    const [bill, sent] = [this.#bills.get(task), this.#unanswered.get(task)?.message.save];
+    const [bill, sent] = [this.#bills.take(task), this.#requests.unanswered(task)?.save];
     if (bill && sent && usages(sent).length > 0) this.#late.keep(sent);
     bill?.close();
-    this.#bills.delete(task);
   }
 
   #progress(task: string, text: string): void {
@@ -375,37 +366,16 @@ export class Worker {
   /** Saves results of a task, and returns why that is impossible, if so. */
   async #save(save: messages.Save, canceled: AbortSignal): Promise<messages.TaskFailure | undefined> {
     this.#bills.get(save.task)?.noteSent(save);
-    const { refused, journal } = await this.#request(save.task, { save }, canceled);
+    const { refused, journal } = await this.#requests.send(save.task, { save }, canceled);
     if (journal) this.#cache.append(save, journal);
     return refused ?? undefined;
   }
 
   /** Reads a page of a task's saved results. */
   async #fetch(fetch: messages.Fetch, canceled: AbortSignal): Promise<messages.Fetched> {
-    const page = await this.#request(fetch.task, { fetch }, canceled);
+    const page = await this.#requests.send(fetch.task, { fetch }, canceled);
     if (page.refused) throw new TaskFailed(page.refused.message, page.refused);
     return page as messages.Fetched;
-  }
-
-  /** Sends a message, on every connection until it is answered. */
-  async #request(task: string, message: Request["message"], canceled: AbortSignal): Promise<Answer> {
-    // A part may ask its conversation while another one is saved, and an answer names only the task.
-    while (this.#unanswered.has(task)) await this.#unanswered.get(task)?.ended;
-    canceled.throwIfAborted();
-    let abort = () => {};
-    const [ended, end] = signaled();
-    try {
-      return await new Promise<Answer>((answer, reject) => {
-        abort = () => reject(canceled.reason);
-        canceled.addEventListener("abort", abort);
-        this.#unanswered.set(task, { message, answer, ended });
-        this.#send(message);
-      });
-    } finally {
-      end();
-      canceled.removeEventListener("abort", abort);
-      if (this.#unanswered.get(task)?.ended === ended) this.#unanswered.delete(task);
-    }
   }
 
   async #run(assigned: messages.Task): Promise<void> {
@@ -436,7 +406,7 @@ export class Worker {
     }
     this.#closeBill(id);
     // A revoked task is not reported.
-    if (!this.#running.delete(id)) return;
+    if (!this.#running.take(id)) return;
     const outcome: Outcome = { task: id, ...("error" in ending ? { failure: failure(ending.error) } : ending.outcome) };
     if (outcome.output_json || outcome.renew_json) this.#cache.forget(id);
     if (run && outcome.waits) this.#parking.park(run);
@@ -445,7 +415,7 @@ export class Worker {
     this.#send({ outcome });
     const explanation = "error" in ending && explain(ending.error);
     if (explanation) this.#logTask(assigned, `failed: ${explanation}`);
-    if (run?.parts.hasAbandoned) run.controller.abort();
+    if (run?.parts.hasAbandoned) this.#abort(id, run.controller);
   }
 
   #newRun(first: Omit<Run, "parts">, saved: messages.SavedResult[]): Run {
@@ -493,7 +463,7 @@ export class Worker {
     question: Pick<Draft<messages.Save>, "conversation" | "recorded">,
   ): Promise<Partial<messages.Saved>> {
     const save = { task: run.assigned.id, after: 0, results: [], ...question } as messages.Save;
-    return scopes.exit(() => this.#request(save.task, { save }, run.controller.signal));
+    return scopes.exit(() => this.#requests.send(save.task, { save }, run.controller.signal));
   }
 
   #logTask({ session, step }: messages.Task, text: string): void {
