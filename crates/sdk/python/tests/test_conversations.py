@@ -167,7 +167,7 @@ def test_a_later_message_withdraws_the_question_of_a_child():
 
 def test_a_turn_fails_behind_a_router_that_drops_its_questions_to_the_conversation(monkeypatch):
     inquire = Worker._inquire
-    monkeypatch.setattr(Worker, "_inquire", lambda worker, loop, task, _: inquire(worker, loop, task, {}))
+    monkeypatch.setattr(Worker, "_inquire", lambda worker, task, _: inquire(worker, task, {}))
 
     async def handler(task):
         task.state["count"] = 1

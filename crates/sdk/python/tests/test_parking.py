@@ -52,7 +52,7 @@ class Session:
     async def once(self):
         self.assign()
         while True:
-            for sent in await self.worker._outbox.take():
+            for sent in map(wire.FromWorker.FromString, await self.worker._outbox.take()):
                 kind = sent.WhichOneof("message")
                 assert kind == "leaving" or getattr(sent, kind).task == self.id, sent
                 if kind == "fetch":

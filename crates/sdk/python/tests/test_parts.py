@@ -8,14 +8,16 @@ import logging
 import os
 import random
 import selectors
+import threading
 import unittest
 from collections import Counter
+from unittest import mock
 
 from orchestra import Task, TaskFailed
 from orchestra.connection import message
+from orchestra.handlers import call_handler
 from orchestra.journal import Journal
 from orchestra.parts import Parts
-from orchestra.worker import call_handler
 
 logging.getLogger("orchestra").addHandler(logging.NullHandler())
 
@@ -45,7 +47,7 @@ class Store:
     def __init__(self, *saved, latency=lambda: 0.001):
         self.saved = [message("SavedResult")(name=name, output_json=json.dumps(value)) for name, value in saved]
         self.latency = latency
-        self.refusal = self.timeout = None
+        self.refusal = self.timeout = self.saving = None
         self.runs = 0
 
     @property
@@ -56,17 +58,21 @@ class Store:
         assert result.name not in self.names and len(result.name.encode()) <= 128, result.name
         self.saved.append(result)
 
-    async def save(self, save):
+    def send(self, save, on_saved):
+        # In a context of its own, so that it is no branch of the handler.
+        self.saving = contextvars.Context().run(asyncio.create_task, self.save(save, on_saved))
+
+    async def save(self, save, on_saved):
         assert save.after == len(self.saved)
         await asyncio.sleep(self.latency())
         for result in () if self.refusal else save.results:
             self.append(result)
         await asyncio.sleep(self.latency())
-        return self.refusal
+        on_saved(message("Saved")(refused=self.refusal))
 
     async def once(self, handler):
         self.runs += 1
-        parts = Parts("t", Journal(self.saved), self.save, "the task", self.timeout)
+        parts = Parts("t", Journal(self.saved), self.send, "the task", self.timeout)
         task = Task(f"t{self.runs}", "s", "step", "q", self.runs, None, "key", "", None, print, parts)
         outcome = await parts.handle(lambda: call_handler(handler, task))
         for wait in outcome.get("waits", {"waits": []})["waits"]:
@@ -80,6 +86,15 @@ class Store:
         return outcome["failure"] if "failure" in outcome else json.loads(outcome["output_json"])
 
 
+def run_at_once(job):
+    """The loop would take the time of a thread for a pause, and skip it."""
+    thread = threading.Thread(target=job.run)
+    thread.start()
+    thread.join()
+    job.inbox.put(job.ended)
+
+
+@mock.patch("orchestra.threads._pool.submit", run_at_once)
 def simulate(coroutine):
     """Returns the result of a coroutine, and how long it would have taken."""
     loop = InstantLoop()

@@ -14,9 +14,12 @@ from collections.abc import Callable, Iterator
 from contextvars import ContextVar
 from itertools import filterfalse, islice
 from operator import methodcaller
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from .files import File
+
+if TYPE_CHECKING:
+    from .journal import Scope
 
 BRANCH_DIGITS, DATA_DIGITS = 12, 8
 # A fingerprint looks no further into the data of a call.
@@ -31,7 +34,7 @@ class Branch:
     def __init__(self, id: str) -> None:
         self.id = id
         self.children: defaultdict[str, int] = defaultdict(int)
-        self.calls: defaultdict[str, int] = defaultdict(int)
+        self.calls: dict[str, int] = {}
 
 
 class Branches:
@@ -41,25 +44,40 @@ class Branches:
         self.owner = owner
         self.task: asyncio.Task[Any] | None = None
         """The task in which the function itself runs."""
-        self.root = Branch("")
         self.alive: dict[asyncio.Task[Any], Branch] = {}
         self.known: dict[str, asyncio.Task[Any] | None] = {}
         """Ids of all branches so far, and the tasks of those that are alive."""
-        self.canceled: set[str] = set()
-        """Ids of those that were canceled."""
-        self.waiting: set[asyncio.Task[Any] | None] = set()
+        self.waiting: dict[asyncio.Task[Any] | None, None] = {}
         """Tasks that wait for the result of a call."""
-        self._callers: set[asyncio.Task[Any]] = set()
-        # For callbacks, and tasks that were made without the loop's factory.
-        self._stray = Branch("0" * BRANCH_DIGITS)
+        self.callers: dict[asyncio.Task[Any], None] = {}
+        """Those that are alive, and do more than await a call."""
         # An eager task runs before the factory has returned it.
         self._starting: Branch | None = None
+
+    # Most functions start no task, and need none of these.
+
+    @functools.cached_property
+    def _root(self) -> Branch:
+        return Branch("")
+
+    @functools.cached_property
+    def _stray(self) -> Branch:
+        """For callbacks, and tasks that were made without the loop's factory."""
+        return Branch("0" * BRANCH_DIGITS)
+
+    @functools.cached_property
+    def _canceled(self) -> set[str]:
+        """Ids of the branches that were canceled."""
+        return set()
+
+    def current_id(self) -> str:
+        return "" if self.task is not None and asyncio.current_task() is self.task else self.current().id
 
     def current(self) -> Branch:
         task = asyncio.current_task()
         if task is None:
             return self._stray
-        return self.root if task is self.task else self.alive.get(task) or self._starting or self._stray
+        return self._root if task is self.task else self.alive.get(task) or self._starting or self._stray
 
     def start(self, coroutine: Any, create: Callable[[], asyncio.Task[Any]]) -> asyncio.Task[Any]:
         # Counted by function, so that the tasks of libraries do not shift those of the handler.
@@ -76,7 +94,7 @@ class Branches:
             self._starting = outer
         self.alive[task], self.known[branch.id] = branch, task
         if not kind.startswith("Parts."):
-            self._callers.add(task)
+            self.callers[task] = None
         task.add_done_callback(self._forget)
         return task
 
@@ -85,16 +103,12 @@ class Branches:
         if branch is not None:
             self.known[branch.id] = None
             if task.cancelled():
-                self.canceled.add(branch.id)
-        self._callers.discard(task)
-
-    def may_call(self) -> bool:
-        """Whether any task is alive that does more than await a call."""
-        return bool(self._callers)
+                self._canceled.add(branch.id)
+        self.callers.pop(task, None)
 
     def may_have_canceled(self, branch: str) -> bool:
         """Whether a branch was canceled, or may be missing because its parent was."""
-        return branch in self.canceled or (branch not in self.known and bool(self.canceled))
+        return branch in self._canceled or (branch not in self.known and bool(self._canceled))
 
     def are_idle(self) -> bool:
         """Whether all tasks wait for calls or for each other, so that no further call is on its way."""
@@ -136,7 +150,8 @@ class Branches:
         return all(map(self._is_branch, others))
 
 
-current: ContextVar[Branches | None] = ContextVar("orchestra_branches", default=None)
+current: ContextVar[Scope | None] = ContextVar("orchestra_scope", default=None)
+"""The handler or the part on whose behalf the code runs."""
 
 
 class _Factory:
@@ -146,14 +161,15 @@ class _Factory:
         self._inner = inner
 
     def __call__(self, loop: asyncio.AbstractEventLoop, coroutine: Any, **options: Any) -> asyncio.Task[Any]:
-        def create() -> asyncio.Task[Any]:
-            if self._inner is None:
-                return asyncio.Task(coroutine, loop=loop, **options)
-            task: asyncio.Task[Any] = self._inner(loop, coroutine, **options)
-            return task
+        if (scope := current.get()) is None:
+            return self._create(loop, coroutine, options)
+        return scope.branches.start(coroutine, lambda: self._create(loop, coroutine, options))
 
-        branches = current.get()
-        return create() if branches is None else branches.start(coroutine, create)
+    def _create(self, loop: asyncio.AbstractEventLoop, coroutine: Any, options: dict[str, Any]) -> asyncio.Task[Any]:
+        if self._inner is None:
+            return asyncio.Task(coroutine, loop=loop, **options)
+        task: asyncio.Task[Any] = self._inner(loop, coroutine, **options)
+        return task
 
 
 def watch(loop: asyncio.AbstractEventLoop) -> None:

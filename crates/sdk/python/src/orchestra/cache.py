@@ -17,7 +17,7 @@ _BYTES_MAX = 256 << 20
 _RESULT_BYTES = 512
 
 
-@dataclass
+@dataclass(slots=True)
 class _Entry:
     """The first results of a task."""
 
@@ -46,10 +46,8 @@ class Cache:
     async def load(
         self, task: wire.Task, fetch: Callable[[wire.Fetch], Awaitable[wire.Fetched]]
     ) -> list[wire.SavedResult]:
-        """All saved results of a task. Raises `TaskFailed` if the node cannot read those that are missing."""
-        if not task.HasField("journal"):
-            return list(task.saved)
-        entry = self._take(task.journal.key)
+        """All saved results of a task that has a journal. Raises `TaskFailed` if the node cannot read missing ones."""
+        entry = self._take(task.journal.key) or _Entry()
         if entry.mark != task.journal.mark:
             # A field keeps its whole message in memory, and that has the input.
             pages = [[copy.deepcopy(result) for result in task.saved]]
@@ -69,19 +67,23 @@ class Cache:
                 await asyncio.sleep(0)
                 entry.extend(page)
         entry.task, entry.mark = task.id, task.journal.mark
+        # Another assignment may have come during a fetch.
+        self._take(task.journal.key)
         self._put(task.journal.key, entry)
         return list(entry.results)
 
     def append(self, save: wire.Save, journal: wire.Journal) -> None:
         """Adds results that the cluster has saved, if those before them are here."""
-        entry = self._take(journal.key)
-        if save.after == 0:
+        key, after = journal.key, save.after
+        entry = self._take(key)
+        if after == 0:
             entry = _Entry(save.task)
-        elif entry.task != save.task or len(entry.results) != save.after:
+        elif entry is None or entry.task != save.task or len(entry.results) != after:
             return
-        entry.extend(save.results)
+        # A repeated field has no iterator of its own, so a slice is faster.
+        entry.extend(save.results[:])
         entry.mark = journal.mark
-        self._put(journal.key, entry)
+        self._put(key, entry)
 
     def last(self, task: str, count: int) -> tuple[wire.SavedResult | None, int]:
         """The last result of an assignment and the size of all, if just so many are here."""
@@ -93,14 +95,13 @@ class Cache:
         if task in self._keys:
             self._take(self._keys[task])
 
-    def _take(self, key: str) -> _Entry:
-        entry = self._entries.pop(key, None) or _Entry()
-        self._keys.pop(entry.task, None)
-        self.size -= entry.size
+    def _take(self, key: str) -> _Entry | None:
+        if (entry := self._entries.pop(key, None)) is not None:
+            self._keys.pop(entry.task, None)
+            self.size -= entry.size
         return entry
 
     def _put(self, key: str, entry: _Entry) -> None:
-        self._take(key)
         if entry.size > self._bytes_max:
             return
         while self.size + entry.size > self._bytes_max:

@@ -52,14 +52,18 @@ class TaskFailed(Exception):
         self._is_decided = permanent is not None
 
 
-async def encode(output: object, what: str = "the output", *, takes_models: bool = True) -> str:
+async def encode(output: object, what: str = "the output") -> str:
     """The JSON text of an output."""
     try:
-        return await to_json(output, takes_models)
-    except NotJson as error:
-        raise TaskFailed(f"{what} is not JSON: {error}", code="malformed_output", permanent=True) from None
-    except TooLarge as error:
-        raise TaskFailed(f"{what} {error}", code="output_too_large", permanent=True) from None
+        return await to_json(output)
+    except (NotJson, TooLarge) as error:
+        raise unsavable(error, what) from None
+
+
+def unsavable(error: NotJson | TooLarge, what: str) -> TaskFailed:
+    if isinstance(error, NotJson):
+        return TaskFailed(f"{what} is not JSON: {error}", code="malformed_output", permanent=True)
+    return TaskFailed(f"{what} {error}", code="output_too_large", permanent=True)
 
 
 def failure(code: str, message: str, permanent: bool) -> dict[str, Any]:

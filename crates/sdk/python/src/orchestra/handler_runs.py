@@ -13,10 +13,10 @@ from . import differences, script, wire
 from .chat import Chat
 from .durations import Duration
 from .failure import TaskFailed, encode
+from .handlers import Handler
 from .rehearsal import Rehearsal
 from .script import Child, Decide, Question, Script, Signal
 from .values import from_json
-from .worker import Handler
 
 _P = ParamSpec("_P")
 _T = TypeVar("_T")

@@ -10,18 +10,19 @@ import linecache
 from typing import Any
 
 from . import branches
+from .journal import Scope
 
 # Functions of asyncio and of the SDK that wait for a timer or a thread.
 _BUSY = ("sleep", "wait_for", "to_thread", "in_thread")
 
 
-def has_timer(root: branches.Branches) -> bool:
+def has_timer(scope: Scope) -> bool:
     """Whether a timer runs outside of parts, such as that of `asyncio.timeout`. A replay would start it anew."""
     timers = getattr(asyncio.get_running_loop(), "_scheduled", None)
     if timers is None:
         # Only the standard loops show their timers.
-        return may_hold(root)
-    return any(not timer.cancelled() and timer._context.get(branches.current) is root for timer in timers)
+        return may_hold(scope.branches)
+    return any(not timer.cancelled() and timer._context.get(branches.current) is scope for timer in timers)
 
 
 def may_hold(root: branches.Branches) -> bool:

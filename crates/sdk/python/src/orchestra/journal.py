@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import asyncio
+import functools
 import json
 import re
 from collections import defaultdict, deque
@@ -32,7 +33,7 @@ _ORIGIN = re.compile(rf"(?:#(\d+))?(?:#@(\w{{{BRANCH_DIGITS}}})(\w{{{DATA_DIGITS
 _Key = tuple[str, str, str]
 
 
-@dataclass(eq=False)
+@dataclass(eq=False, slots=True)
 class Record:
     """A saved result."""
 
@@ -55,7 +56,7 @@ class Record:
         return decided if decided.get("decision") in ("reject", "edit") and "by" in decided else None
 
 
-@dataclass(eq=False)
+@dataclass(eq=False, slots=True)
 class Call:
     """One use of `run`, or of a wait."""
 
@@ -81,7 +82,8 @@ class Call:
     refusal: BaseException | None = None
     answer: asyncio.Future[Any] | None = None
     output: Any = None
-    """Its decoded output, from the delivery until the handler has it."""
+    """What JSON makes of its output, until the handler has it."""
+    needs_decoding: bool = True
     kind: str = ""
     """Set for a part that calls a model or a tool."""
     may_have_run: bool = False
@@ -95,7 +97,7 @@ class Call:
         return self.answer is not None and not self.answer.done()
 
 
-@dataclass(eq=False)
+@dataclass(eq=False, slots=True)
 class Scope:
     """The handler, or the function of a part."""
 
@@ -104,7 +106,7 @@ class Scope:
     branches: Branches
     expected: deque[Record]
     """Results that have been neither claimed nor passed over."""
-    numbers: defaultdict[str, int] = field(default_factory=lambda: defaultdict(int))
+    numbers: dict[str, int] = field(default_factory=dict)
     claims: list[tuple[int, Call]] = field(default_factory=list)
     """A heap of the calls that wait for a saved result."""
     held: dict[Call, None] = field(default_factory=dict)
@@ -134,6 +136,7 @@ class Scope:
 
 
 _Named = TypeVar("_Named", Record, Call)
+_NO_RECORDS: deque[Record] = deque(maxlen=0)
 
 
 class Journal:
@@ -142,20 +145,33 @@ class Journal:
     def __init__(self, saved: Iterable[wire.SavedResult]) -> None:
         self.count = self.unowned_count = 0
         self.has_format = self.needs_format = False
-        self.missed: set[str] = set()
-        """The names under which calls of this run have found no result."""
+        self.missed: set[str] | None = None
+        """The names under which calls have found no result, if this run may later get those of another."""
         self._old: dict[str, Record] = {}
-        self._old_numbers: defaultdict[str, int] = defaultdict(int)
+        self._old_numbers: dict[str, int] = {}
         self._old_last: dict[str, int] = {}
         self._old_received = -1
         self._records: dict[str, Record] = {}
         self._scopes: defaultdict[str, deque[Record]] = defaultdict(deque)
-        # Results that belong to no call yet, and calls that have found no result by its name.
-        self._unowned: defaultdict[_Key, dict[Record, None]] = defaultdict(dict)
-        self._unserved: defaultdict[_Key, deque[Call]] = defaultdict(deque)
-        # Calls that were given a result with other data, by that data.
-        self._guessed: dict[tuple[str, str, str], Call] = {}
-        self.extend(saved)
+        if saved:
+            self.extend(saved)
+
+    # The first run of a task needs none of these.
+
+    @functools.cached_property
+    def _unowned(self) -> defaultdict[_Key, dict[Record, None]]:
+        """Results that belong to no call yet."""
+        return defaultdict(dict)
+
+    @functools.cached_property
+    def _unserved(self) -> defaultdict[_Key, deque[Call]]:
+        """Calls that have found no result by its name."""
+        return defaultdict(deque)
+
+    @functools.cached_property
+    def _guessed(self) -> dict[_Key, Call]:
+        """Calls that were given a result with other data, by that data."""
+        return {}
 
     def extend(self, saved: Iterable[wire.SavedResult]) -> list[Record]:
         """Adds results that this run has not saved itself."""
@@ -192,7 +208,7 @@ class Journal:
         if part is None:
             return Scope("", None, branches, self._scopes[""])
         prefix = _inner_prefix(part)
-        return Scope(prefix, part.name, branches, self._scopes.pop(prefix, deque()), owner=part)
+        return Scope(prefix, part.name, branches, self._scopes.pop(prefix, _NO_RECORDS), owner=part)
 
     def has_inside(self, part: Call) -> bool:
         """Whether an earlier run has saved results inside a part that has not begun in this one."""
@@ -204,6 +220,8 @@ class Journal:
 
     def has(self, name: str) -> bool:
         """Whether the first call of a name has a saved result, if the handler makes it `by_name`."""
+        if not self.count:
+            return False
         stored = _fit(name.replace("#", "##"), _room(""))
         return stored in self._records or stored in self._old
 
@@ -216,8 +234,8 @@ class Journal:
     def name(self, call: Call, is_alone: bool) -> None:
         """Names a call, and gives it the result of that name. Raises `TaskFailed` if that may be another's."""
         while True:
-            self._old_numbers[call.name] += 1
-            old_name = _numbered(call.name, self._old_numbers[call.name])
+            old_number = self._old_numbers[call.name] = self._old_numbers.get(call.name, 0) + 1
+            old_name = _numbered(call.name, old_number)
             record = self._old.get(old_name)
             # An earlier result may be from inside a part that is finished, and so has not asked for it again.
             if record is None or not call.scope.prefix or record.position >= self._old_received:
@@ -228,36 +246,34 @@ class Journal:
             call.stored, call.record, record.call = old_name, record, call
             return
         self._number(call)
+        if not (self._records and self._find(call)):
+            is_repeated = call.is_part and old_number > 1 and len(self._old_numbers) > 1
+            self.needs_format |= call.stored != old_name or is_repeated or not is_alone
+            if self.missed is not None:
+                self.missed.update((call.stored, call.canceled_as))
+
+    def _find(self, call: Call) -> bool:
+        """Gives a call the result with its stored name, or else lets it wait for a similar one."""
         call.cancellation = self._records.get(call.canceled_as)
         record = self._records.get(call.stored)
-        guessed = self._guessed.get((call.scope.prefix, call.stem, call.data))
         if record is not None and record.call is None:
             self.assign(record, call)
-        elif record is not None or (guessed is not None and guessed.branch != call.branch):
+            return True
+        guessed = self._guessed.get((call.scope.prefix, call.stem, call.data))
+        if record is not None or (guessed is not None and guessed.branch != call.branch):
             raise _ambiguous(call, "the branches of the handler have made their calls differently than before")
-        else:
-            is_repeated = call.is_part and self._old_numbers[call.name] > 1 and len(self._old_numbers) > 1
-            self.needs_format |= call.stored != old_name or is_repeated or not is_alone
-            self.missed.update((call.stored, call.canceled_as))
-            for key in _keys(call.scope.prefix, call) if self._records else ():
-                self._unserved[key].append(call)
+        for key in _keys(call.scope.prefix, call):
+            self._unserved[key].append(call)
+        return False
 
     def _number(self, call: Call) -> None:
-        prefix, escaped = call.scope.prefix, call.name.replace("#", "##")
-        call.stem = _stem(escaped, prefix)
-        if call.branch:
-            calls = call.scope.branches.current().calls
-            calls[call.name] += 1
-            call.number = calls[call.name]
-            own = f"{_numbered(call.stem, call.number)}#@{call.branch}"
-            call.stored = prefix + own + call.data
-        else:
-            while not call.stored or call.stored in self._old:
-                call.scope.numbers[call.name] += 1
-                call.number = call.scope.numbers[call.name]
-                own = _numbered(escaped, call.number)
-                call.stored = prefix + _fit(own, _room(prefix))
-        call.canceled_as = prefix + _fit(f"{own}#canceled", _room(prefix))
+        numbers = call.scope.branches.current().calls if call.branch else call.scope.numbers
+        while True:
+            call.number = numbers[call.name] = numbers.get(call.name, 0) + 1
+            call.stem, stored, call.canceled_as = _names(call.scope.prefix, call.name, call.number, call.branch)
+            call.stored = stored + call.data if call.branch else stored
+            if call.branch or stored not in self._old:
+                return
 
     def note_delivery(self, call: Call) -> None:
         if call.is_part and call.record is not None and call.stored in self._old:
@@ -349,6 +365,15 @@ def ignored(part: str, question: str) -> TaskFailed:
     )
     # A worker with the earlier code may get the next attempt.
     return TaskFailed(text, code="decision_ignored")
+
+
+@functools.lru_cache(maxsize=1024)
+def _names(prefix: str, name: str, number: int, branch: str) -> tuple[str, str, str]:
+    """The stem of a call, its stored name without its data, and the name of its cancellation."""
+    escaped, room = name.replace("#", "##"), _room(prefix)
+    stem = _stem(escaped, prefix)
+    own = f"{_numbered(stem, number)}#@{branch}" if branch else _numbered(escaped, number)
+    return stem, prefix + (own if branch else _fit(own, room)), prefix + _fit(f"{own}#canceled", room)
 
 
 def _numbered(name: str, number: int) -> str:

@@ -24,9 +24,8 @@ def usages(save: wire.Save) -> list[wire.ModelUsage]:
 class Bill:
     """What the parts of one run have reported, and no save has had yet."""
 
-    def __init__(self, task: str, send: Callable[[wire.Save], None]) -> None:
-        self._task, self._send = task, send
-        self._loop = asyncio.get_running_loop()
+    def __init__(self, task: str, send: Callable[[wire.Save], None], loop: asyncio.AbstractEventLoop) -> None:
+        self._task, self._send, self._loop = task, send, loop
         self._unsent: list[wire.ModelUsage] = []
         self._position = _FIRST_POSITION
         self._is_closed = False
@@ -39,14 +38,15 @@ class Bill:
                 self._loop.call_soon_threadsafe(self.close)
 
     def note_sent(self, save: wire.Save) -> None:
-        for usage in usages(save):
+        for usage in usages(save) if self._unsent else ():
             if usage in self._unsent:
                 self._unsent.remove(usage)
 
     def close(self) -> None:
         self._is_closed = True
-        # The cluster refuses parts without results, and counts their calls.
-        if results := [{"part": {"usage": self._unsent.pop(0)}} for _ in range(len(self._unsent))]:
+        if self._unsent:
+            # The cluster refuses parts without results, and counts their calls.
+            results = [{"part": {"usage": self._unsent.pop(0)}} for _ in range(len(self._unsent))]
             self._send(wire.Save(task=self._task, after=self._position, results=results))
             self._position += len(results)
 

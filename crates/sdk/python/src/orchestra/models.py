@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import dataclasses
 import enum
 import functools
@@ -193,8 +192,7 @@ def returned_model(function: Callable[..., Any]) -> Any:
         return function if is_model(function) else None
     if not hasattr(function, "__qualname__") and callable(function):
         function = type(function).__call__
-    # Annotations are not ours, and need not be valid at run time.
-    with contextlib.suppress(Exception):
+    try:
         kind = function.__annotations__.get("return")
         if isinstance(kind, str):
             kind = eval(_compiled(kind), inspect.unwrap(function).__globals__)
@@ -203,9 +201,10 @@ def returned_model(function: Callable[..., Any]) -> Any:
         origin: object = typing.get_origin(kind)
         if origin in (abc.Awaitable, abc.Coroutine):
             kind = typing.get_args(kind)[-1]
-        if _has_model(kind):
-            return kind
-    return None
+        return kind if _has_model(kind) else None
+    except Exception:
+        # Annotations are not ours, and need not be valid at run time.
+        return None
 
 
 @functools.lru_cache(maxsize=1024)

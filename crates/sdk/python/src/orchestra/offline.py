@@ -6,17 +6,18 @@ A part that may not begin is *held*: the run takes it for a wait, and so can go 
 from __future__ import annotations
 
 import asyncio
+import contextvars
 from collections.abc import Callable, Coroutine
 from dataclasses import dataclass, replace
 from typing import Any
 
 from . import journal, wire
+from .handlers import Handler, call_handler, new_journal, new_task, timeout
 from .options import Part
 from .parts import Parts, Work
-from .pump import Result
+from .saver import OnSaved, Result
 from .task import Task
 from .waits import Wait
-from .worker import Handler, call_handler, new_task
 
 
 @dataclass(eq=False)
@@ -71,14 +72,13 @@ class Run:
     async def of(cls, handler: Handler, assigned: wire.Task, *, concurrent_waits: bool = False, **links: Any) -> Run:
         """`links` are further fields of the task."""
         run = cls(handler, assigned)
-
-        def make_parts(saved: journal.Journal, timeout: float | None) -> Parts:
-            return _Parts(run, assigned.id, saved, run._save, "the handler", timeout, concurrent_waits)
+        saved = await new_journal(run.saved)
+        parts = _Parts(run, assigned.id, saved, run._save, "the handler", timeout(assigned), concurrent_waits)
 
         def write(text: str) -> None:
             run.write(text)
 
-        run.task = await new_task(assigned, run.saved, make_parts, _report=lambda *_: None, _write=write, **links)
+        run.task = await new_task(assigned, parts, _report=lambda *_: None, _write=write, **links)
         return run
 
     @property
@@ -123,10 +123,14 @@ class Run:
             self.error = error
             raise
 
-    async def _save(self, save: wire.Save) -> None:
-        # As with a node, whatever else is ready runs before the answer.
-        await asyncio.sleep(0)
-        self.saved += save.results
+    def _save(self, save: wire.Save, on_saved: OnSaved) -> None:
+        def answer() -> None:
+            if not self.task._parts._pump.is_closed:
+                self.saved += save.results
+                on_saved(wire.Saved())
+
+        # As with a node, whatever else is ready runs before the answer, which is no work of the handler.
+        asyncio.get_running_loop().call_soon(answer, context=contextvars.Context())
 
 
 class _Parts(Parts):
@@ -167,7 +171,7 @@ class _Parts(Parts):
             await self._give_back(call, {"name": call.stored})
         except asyncio.CancelledError:
             # Unless the run is over, the handler no longer wants it.
-            noted.is_held = self._pump.is_closed or self._pump.decided.done()
+            noted.is_held = self._pump.is_closed or self._pump.outcome is not None
             raise
         noted.is_held = False
         return call.record

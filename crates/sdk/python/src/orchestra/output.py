@@ -25,6 +25,10 @@ class Output:
         self._answers: list[dict[str, Any]] = []
         self._answer_bytes = 0
 
+    @property
+    def is_empty(self) -> bool:
+        return not (self._unsent or self._answers)
+
     def write_answer(self, piece: dict[str, Any]) -> None:
         """A piece that does not fit is dropped, and clients get the rest of its answer when that is saved."""
         size = _PIECE_BYTES + len(piece.get("text", "").encode())

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from . import wire
 from .cache import Cache
 from .parts import Work
-from .pump import Result, Send
+from .saver import Result, Send
 from .task import Task
 
 # A run is parked only if it has replayed this many results. Fewer cost little, and so tests still meet replays.

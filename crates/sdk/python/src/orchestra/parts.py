@@ -7,18 +7,20 @@ import json
 import logging
 import sys
 from collections.abc import Awaitable, Callable, Coroutine
-from functools import partial
+from functools import cached_property, partial
 from typing import Any, NoReturn
 
 from . import branches, holding, kept, skipped, strands, trials, wire
-from .failure import TaskFailed, build, describe, encode, failure, restore
+from .failure import TaskFailed, build, describe, encode, failure, restore, unsavable
 from .journal import Call, Journal, Record, Scope
 from .options import Part, Usage, usage_fields, with_retries
 from .processes import is_interrupt
 from .published import Publisher
-from .pump import Pump, Result, Send, Suspended
+from .pump import Pump, Suspended
+from .saver import Result, Send
+from .strands import Strands
 from .transcript import Transcript, is_private, privately
-from .values import is_unicode, small_json
+from .values import SCALARS, NotJson, TooLarge, is_unicode, small_json, to_json
 from .waits import Wait, racing
 
 _log = logging.getLogger("orchestra")
@@ -48,10 +50,7 @@ class Parts:
         self._loop = asyncio.get_running_loop()
         self._began = self._loop.time()
         self._pump = Pump(task, journal, send, what, timeout)
-        self._scopes = {self._pump.root.branches: self._pump.root}
         self._cleanup = _CLEANUP_BRANCH
-        self._publisher = Publisher(self._pump)
-        self.strands, self.fail, self.wake = self._pump.strands, self._pump.fail, self._pump.wake
         self.trial: trials.Ask | None = None
         """Set if the task belongs to a trial."""
 
@@ -61,21 +60,21 @@ class Parts:
         handling = self._loop.create_task(self._call_handler(handler))
         try:
             await self._pump.until(handling)
-            if not self._pump.decided.done():
+            if (decided := self._pump.outcome) is None:
                 outcome = _canceled() if handling.cancelled() else handling.result()
                 await self._pump.settle("failure" in outcome)
-                return self._pump.decided.result() if self._pump.decided.done() else outcome
+                return self._pump.outcome or outcome
             await asyncio.wait([handling], timeout=self._cleanup)
             if handling.cancel():
                 await asyncio.wait([handling], timeout=_CLEANUP_BRANCH)
-            return self._pump.decided.result()
+            return decided
         finally:
             self._pump.close()
             handling.cancel()
 
     def allow_parking(self) -> None:
         """Lets waits set `parked` instead of ending the handler. `resume` or `unpark` has to follow."""
-        self._pump.may_park = True
+        self._pump.may_park, self.journal.missed = True, set()
 
     def allow_repeats(self) -> None:
         """For a run in which no part begins, and which is to find all that would."""
@@ -114,6 +113,20 @@ class Parts:
         return self._pump.journal
 
     @property
+    def strands(self) -> Strands:
+        return self._pump.strands
+
+    def wake(self) -> None:
+        self._pump.wake()
+
+    def fail(self, error: BaseException) -> None:
+        self._pump.fail(error)
+
+    @cached_property
+    def _publisher(self) -> Publisher:
+        return Publisher(self._pump)
+
+    @property
     def transcript(self) -> Transcript | None:
         """That of the part which the caller is in."""
         return self._scope().transcript
@@ -127,7 +140,7 @@ class Parts:
         if self._is_at_home():
             self._pump.refuse(refused)
         else:
-            self._loop.call_soon_threadsafe(self._pump.refuse, refused)
+            self._pump.call_from_thread(self._pump.refuse, refused)
         raise refused
 
     def publish(self, name: str, text: str) -> None:
@@ -135,7 +148,7 @@ class Parts:
         if self._is_at_home():
             self._publisher.set(name, text)
         else:
-            self._loop.call_soon_threadsafe(self._publisher.set, name, text)
+            self._pump.call_from_thread(self.publish, name, text)
 
     def run(self, part: Part, work: Work, data: tuple[Any, ...], returns: Any) -> Coroutine[Any, Any, Any]:
         """`data` is what the part is given. It tells apart the calls of different branches."""
@@ -175,8 +188,8 @@ class Parts:
         self._scope().usages.append(fields)
 
     async def _call_handler(self, handler: Work) -> Result:
-        self._pump.root.branches.task = asyncio.current_task()
-        branches.current.set(self._pump.root.branches)
+        self._pump.root.branches.task = asyncio.current_task(self._loop)
+        branches.current.set(self._pump.root)
         try:
             output = await handler()
             self._pump.is_over = True
@@ -186,23 +199,21 @@ class Parts:
         except BaseException as error:
             if is_interrupt(error):
                 raise
-            if not self._pump.decided.done() and (not isinstance(error, TaskFailed) or error.__cause__):
+            if not self._pump.outcome and (not isinstance(error, TaskFailed) or error.__cause__):
                 _log.exception("%s failed", self._what)
             return describe(error)
         finally:
             self._pump.is_over = True
 
     def _is_at_home(self) -> bool:
-        return _running_loop() is self._loop
-
-    def _enter(self, part: Call) -> Scope:
-        scope = self._pump.journal.scope(part, branches.Branches(self._pump.id))
-        self._scopes[scope.branches] = scope
-        return scope
+        try:
+            return asyncio.get_running_loop() is self._loop
+        except RuntimeError:
+            return False
 
     def _scope(self) -> Scope:
         found = branches.current.get()
-        return self._scopes[found] if found is not None and found.owner is self._pump.id else self._pump.root
+        return found if found is not None and found.branches.owner is self._pump.id else self._pump.root
 
     def _call(self, name: str, part: Part | None = None, data: tuple[Any, ...] = (), by_name: bool = False) -> Call:
         """Names a call when it is made, because asyncio may start the tasks that await calls in any order."""
@@ -216,11 +227,11 @@ class Parts:
         elif not call.is_part:
             call.refusal = _refuse_wait(call)
         if call.refusal is None:
-            call.branch = "" if by_name else scope.branches.current().id
+            call.branch = "" if by_name else scope.branches.current_id()
             if call.branch or self._pump.journal.has_format:
                 call.data = branches.fingerprint(*() if by_name else data)
             try:
-                self._pump.journal.name(call, is_alone=not scope.branches.may_call())
+                self._pump.journal.name(call, is_alone=not scope.branches.callers)
             except TaskFailed as ambiguous:
                 self._pump.refuse(ambiguous)
                 call.refusal = ambiguous
@@ -231,10 +242,10 @@ class Parts:
 
     async def _admit(self, call: Call) -> Record | None:
         """Waits for the turn of a call. Returns its saved result, or `None` if it is to begin."""
-        if call.refusal is not None or self._pump.decided.done() or self._pump.is_closed:
+        if call.refusal is not None or self._pump.outcome or self._pump.is_closed:
             # A handler that catches everything in a loop must not block the worker, or keep it busy for ever.
             await asyncio.sleep(_CLEANUP_BRANCH if self._pump.is_closed else 0)
-            raise call.refusal or (Suspended() if self._pump.decided.done() else asyncio.CancelledError())
+            raise call.refusal or (Suspended() if self._pump.outcome else asyncio.CancelledError())
         if call.cancellation is not None or call.record is not None:
             self._pump.claim(call)
         elif call.is_part and self._pump.may_begin_at_once(call):
@@ -246,19 +257,19 @@ class Parts:
         return call.record
 
     async def _answer(self, call: Call) -> None:
-        task, waiting = asyncio.current_task(), call.scope.branches.waiting
+        task, waiting = asyncio.current_task(self._loop), call.scope.branches.waiting
         call.answer, call.strand = self._loop.create_future(), strands.current.get()
         self._pump.awaited[call] = None
-        waiting.add(task)
+        waiting[task] = None
         self._pump.wake()
         try:
             await call.answer
         finally:
-            waiting.discard(task)
+            waiting.pop(task, None)
             del self._pump.awaited[call]
             call.scope.held.pop(call, None)
             self._pump.wake()
-        if self._pump.decided.done():
+        if self._pump.outcome:
             raise Suspended
 
     async def _run(self, call: Call, part: Part, work: Work, returns: Any) -> Any:
@@ -266,8 +277,8 @@ class Parts:
             if (record := await self._admit(call)) is not None:
                 return self._build(call, returns, _result(call, record.saved, part.raises))
             result, error = await self._work(call, part, work, returns is not None)
-            if self._pump.decided.done() or self._pump.is_closed:
-                raise Suspended if self._pump.decided.done() else asyncio.CancelledError
+            if self._pump.outcome or self._pump.is_closed:
+                raise Suspended if self._pump.outcome else asyncio.CancelledError
             self._pump.finished.append((call, {"name": call.stored, **result}))
             await self._answer(call)
         except asyncio.CancelledError:
@@ -284,6 +295,8 @@ class Parts:
         raise restore(**result["failure"], original=error)
 
     def _build(self, call: Call, returns: Any, output: Any) -> Any:
+        if returns is None:
+            return output
         try:
             return build(returns, output, f"the result of {call.name!r}")
         except TaskFailed as refused:
@@ -292,20 +305,21 @@ class Parts:
             raise
 
     async def _work(self, call: Call, part: Part, work: Work, is_typed: bool) -> tuple[Result, BaseException | None]:
-        inner, handled, began = self._enter(call), sys.exc_info()[1], self._loop.time()
+        inner = self._pump.journal.scope(call, branches.Branches(self._pump.id))
+        handled, began = sys.exc_info()[1], self._loop.time()
         input_json = "" if part.input is None else small_json(part.input, takes_objects=True)
         result: Result = {}
         # An earlier run may have needed more attempts, each with parts of its own.
         inner.has_rerun = part.retry is not None
         # It counts as running until its output is encoded, or a wait could end the handler without it.
-        self._pump.running[call] = asyncio.current_task()
+        task = self._pump.running[call] = asyncio.current_task(self._loop)
         try:
             if self.trial and not trials.is_exempt(part):
                 asked = trials.recorded_call(part, call.stored, input_json)
-                if not (answer := await self.trial(self._pump.task, {"recorded": asked})).runs:
+                if not (answer := await self.trial(self._pump.saver.task, {"recorded": asked})).runs:
                     result, failed = trials.outcome(answer, part)
                     return result, failed
-            output = await _within(inner, partial(with_retries, part, part.retry, work) if part.retry else work)
+            output = await _within(inner, task, partial(with_retries, part, part.retry, work) if part.retry else work)
         except (asyncio.CancelledError, GeneratorExit, Suspended):
             raise
         except BaseException as error:
@@ -316,6 +330,8 @@ class Parts:
             return result, error
         else:
             result = {"output_json": await self._encode(call, output, is_typed)}
+            if type(output) in SCALARS:
+                call.output, call.needs_decoding = output, False
             return result, None
         finally:
             items, inner.transcript = inner.transcript.items if inner.transcript else [], None
@@ -328,10 +344,11 @@ class Parts:
 
     async def _encode(self, call: Call, output: object, is_typed: bool) -> str:
         try:
-            return await encode(output, f"the result of {call.name!r}", takes_models=is_typed)
-        except TaskFailed as refused:
+            return await to_json(output, takes_models=is_typed)
+        except (NotJson, TooLarge) as error:
+            refused = unsavable(error, f"the result of {call.name!r}")
             self._pump.refuse(refused)
-            raise
+            raise refused from None
 
     def _describe(self, result: Result, described: Result, inner: Scope) -> None:
         """A result has room for one usage, and a failure may never be saved. So any other usage is saved by itself."""
@@ -339,11 +356,11 @@ class Parts:
         if inner.usages and "output_json" in result:
             described.update(kind=described["kind"] or "model", usage=inner.usages.pop())
         for usage in inner.usages:
-            self._pump.save_usage({"kind": "model", "usage": usage})
+            self._pump.saver.note_usage({"kind": "model", "usage": usage})
 
     async def _suspend(self, call: Call, wait: Wait) -> Any:
         wait.check()
-        if wait.is_over_at_once and call.record is None and call.refusal is None and not self._pump.decided.done():
+        if wait.is_over_at_once and call.record is None and call.refusal is None and not self._pump.outcome:
             return await asyncio.sleep(0)
         while True:
             self.strands.begin(call, wait)
@@ -370,7 +387,7 @@ class Parts:
 
     async def _awaited(self, call: Call, wait: Wait) -> Result:
         # While a large value is encoded, the task must not be given back without this wait, which would close it.
-        self._pump.running[call] = asyncio.current_task()
+        self._pump.running[call] = asyncio.current_task(self._loop)
         try:
             return await wait.awaited(call.stored)
         finally:
@@ -379,7 +396,7 @@ class Parts:
 
     async def _give_back(self, call: Call, outcome: Result) -> None:
         """Ends or parks the handler with this outcome, once its running parts are finished."""
-        waits, task = self._pump.waits, asyncio.current_task()
+        waits, task = self._pump.waits, asyncio.current_task(self._loop)
         if call.waits_alone and not self._has_concurrent_waits:
             self._check_alone(call)
         waits[call] = outcome
@@ -402,10 +419,10 @@ class Parts:
                 raise TaskFailed(text, code="concurrent_waits", permanent=True)
 
 
-async def _within(scope: Scope, work: Work) -> Any:
+async def _within(scope: Scope, task: asyncio.Task[Any] | None, work: Work) -> Any:
     """Runs the function of a part, whose own calls belong to `scope`."""
-    scope.branches.task, outer = asyncio.current_task(), branches.current.get()
-    branches.current.set(scope.branches)
+    scope.branches.task, outer = task, branches.current.get()
+    branches.current.set(scope)
     try:
         return await work()
     finally:
@@ -439,13 +456,6 @@ def _refuse_wait(call: Call) -> TaskFailed | None:
 
 def _canceled() -> Result:
     return failure("canceled", "something that the handler waited for was canceled", False)
-
-
-def _running_loop() -> asyncio.AbstractEventLoop | None:
-    try:
-        return asyncio.get_running_loop()
-    except RuntimeError:
-        return None
 
 
 async def _in_loop(loop: asyncio.AbstractEventLoop, work: Work) -> Any:

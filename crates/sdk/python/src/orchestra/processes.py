@@ -1,16 +1,18 @@
-"""Signals, threads and child processes of a worker."""
+"""Signals and child processes of a worker, and its calls of the user's functions."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-import contextvars
 import inspect
 import os
 import signal
 import threading
 from collections.abc import Awaitable, Callable
+from types import FunctionType
 from typing import Any
+
+from .threads import in_thread
 
 _STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM)
 
@@ -67,34 +69,13 @@ if hasattr(os, "register_at_fork"):
 
 async def call(name: str, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
     """Calls a function of the user. One that is not `async` may block, and so gets a thread."""
-    if inspect.iscoroutinefunction(function):
+    if _is_async(function):
         return await function(*args, **kwargs)
     output = await in_thread(name, lambda: function(*args, **kwargs))
     return await output if isinstance(output, Awaitable) else output
 
 
-async def in_thread(name: str, call: Callable[[], Any]) -> Any:
-    """Calls something in a thread of its own, with the caller's context variables. A thread that goes on after its task
-    was canceled must neither take the place of another nor keep the process from ending."""
-    loop, context = asyncio.get_running_loop(), contextvars.copy_context()
-    ended: asyncio.Future[tuple[Any, BaseException | None]] = loop.create_future()
-
-    def settle(output: Any, error: BaseException | None) -> None:
-        if not ended.done():
-            ended.set_result((output, error))
-
-    def work() -> None:
-        output, error = None, None
-        try:
-            output = context.run(call)
-        except BaseException as raised:
-            error = raised
-        # The loop may be closed by now.
-        with contextlib.suppress(RuntimeError):
-            loop.call_soon_threadsafe(settle, output, error)
-
-    threading.Thread(target=work, name=f"orchestra-{name}", daemon=True).start()
-    output, error = await ended
-    if error is not None:
-        raise error
-    return output
+def _is_async(function: Callable[..., Any]) -> bool:
+    # `inspect` first looks for all kinds of wrappers, which takes several times as long.
+    is_plainly_async = type(function) is FunctionType and function.__code__.co_flags & inspect.CO_COROUTINE
+    return bool(is_plainly_async) or inspect.iscoroutinefunction(function)

@@ -32,7 +32,7 @@ class Publisher:
 
     def set(self, name: str, text: str) -> None:
         pump, root = self._pump, self._pump.root
-        if pump.is_closed or pump.decided.done():
+        if pump.is_closed or pump.outcome:
             return
         for record in islice(pump.journal.within(PREFIX), self._indexed, None):
             self._last[record.saved.name.partition(":")[2]] = record.saved.output_json, record.position
@@ -44,7 +44,8 @@ class Publisher:
             return
         self._last[name] = text, -1
         part = {"kind": "published", "input_json": json.dumps(name)}
-        pump.save_latest({"name": f"{PREFIX}{uuid.uuid4().hex}:{name}", "output_json": text, "part": part})
+        pump.saver.note_latest({"name": f"{PREFIX}{uuid.uuid4().hex}:{name}", "output_json": text, "part": part})
+        pump.wake()
 
 
 def _canonical(text: str) -> str:

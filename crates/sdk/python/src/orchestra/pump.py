@@ -2,26 +2,30 @@
 
 One task hands out all results: one at a time, in the order of the journal, and each only when the handler has done all
 that it can with the one before. So a handler sees the same interleaving in every run.
+
+A handler that makes one new part after another has no interleaving, and so needs no such task: each output is sent as
+its part ends, and handed out as the answer arrives.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextvars
+import functools
 import heapq
 import json
 import logging
 import math
-import uuid
-from collections import deque
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from typing import Any
 
 from . import branches, holding, skipped, wire
 from .failure import TaskFailed, describe, failure
-from .journal import FORMAT, Call, Journal, Record, Scope, ignored
+from .journal import Call, Journal, Record, Scope, ignored
+from .requests import resolve
+from .saver import Result, Saver, Send
 from .strands import Strands
-from .values import from_json
+from .values import SMALL_CHARS_MAX, from_json
 
 _log = logging.getLogger("orchestra")
 
@@ -42,9 +46,6 @@ _ROUNDS_BLIND, _ROUNDS_MAX = 32, 1000
 _QUEUE_LEN_MAX = 256
 _BATCH_CHARS_MAX = 256 << 10
 
-Result = dict[str, Any]
-Send = Callable[[wire.Save], Awaitable[Result | None]]
-
 
 class Suspended(BaseException):
     """Ends a handler whose outcome is decided, such as one that waits. Its task is handed out again after the wait."""
@@ -54,8 +55,7 @@ class Pump:
     """Saves the results of one run of a handler, and lets its calls go on."""
 
     def __init__(self, task: str, journal: Journal, send: Send, what: str, timeout: float | None) -> None:
-        self.task = task
-        self._send = send
+        self.saver = Saver(task, journal, send)
         self._what = what
         # A result that is never asked for must not cost the attempt.
         self._patience_max = timeout / 2 if timeout else math.inf
@@ -68,32 +68,36 @@ class Pump:
         """Scopes with calls that wait for a saved result, or for their turn to begin."""
         self.awaited: dict[Call, None] = {}
         self.running: dict[Call, asyncio.Task[Any] | None] = {}
-        self.finished: deque[tuple[Call, Result]] = deque()
+        self.finished: list[tuple[Call, Result]] = []
         """Results of this run that are neither saved nor delivered."""
         self.waits: dict[Call, Result] = {}
         """Calls that would give the task back, each with an outcome, or with a member of `waits` in one."""
         self.strands = Strands()
-        self._notes: list[Result] = []
-        """Results that nobody asks for. The first `_notes_sent` are being saved."""
-        self._notes_sent = 0
         self.is_over = self.is_closed = False
-        self.decided: asyncio.Future[Result] = self._loop.create_future()
-        """The outcome, once it no longer depends on the handler."""
+        self.outcome: Result | None = None
+        """Set once it no longer depends on the handler."""
         self.may_park = False
         self.refuses_repeats = True
-        self.parked: asyncio.Future[Result] = self._loop.create_future()
-        """The outcome, while the handler is left at its waits and has no task."""
-        self._recorded: deque[tuple[Call, Result]] = deque()
+        self._recorded: list[tuple[Call, Result]] = []
         self._delivering: asyncio.Task[None] | None = None
-        self._changed = asyncio.Event()
+        self._has_threads = False
+        self._watcher: asyncio.Future[None] | None = None
         self._stalled_since: float | None = None
         self._waited_in_vain = 0.0
+
+    @functools.cached_property
+    def parked(self) -> asyncio.Future[Result]:
+        """The outcome, while the handler is left at its waits and has no task."""
+        return self._loop.create_future()
+
+    @functools.cached_property
+    def _changed(self) -> asyncio.Event:
+        return asyncio.Event()
 
     def close(self) -> None:
         """Cancels whatever is left of the run."""
         self.is_closed = True
-        answers = [call.answer for call in self.awaited]
-        for future in {self._delivering, *self.running.values(), *answers}:
+        for future in {self._delivering, *self.running.values(), *[call.answer for call in self.awaited]}:
             if future is not None:
                 future.cancel()
         self._delivering = self.root.branches.task = None
@@ -112,7 +116,7 @@ class Pump:
 
     def resume(self, task: str, saved: list[wire.SavedResult], send: Send) -> bool:
         """Lets a parked handler go on with the results since then, unless a replay might take another way."""
-        if self.decided.done() or self.is_closed:
+        if self.outcome or self.is_closed:
             return False
         waits, others = {call.stored: call for call in self.waits}, []
         for record in self.journal.extend(saved):
@@ -123,28 +127,22 @@ class Pump:
                 others.append(record)
         # Another worker has saved these. A replay might give them to calls that this run has made already.
         stems = {call.stem for call in waits.values()} if others else ()
+        assert self.journal.missed is not None, "the run may be parked"
         if any(record.saved.name in self.journal.missed or record.stem in stems for record in others):
             return False
-        self.task, self._send, self.parked = task, send, self._loop.create_future()
+        self.saver.task, self.saver.send, self.parked = task, send, self._loop.create_future()
         self.active[self.root] = None
         self.wake()
         return True
 
-    def save_usage(self, described: Result) -> None:
-        """Saves the usage of a model that has no result to go with, as a result that nobody asks for."""
-        self.journal.needs_format = True
-        self._notes.append({"name": f"#usage#/{uuid.uuid4().hex}", "output_json": "null", "part": described})
-
-    def save_latest(self, note: Result) -> None:
-        """Saves a result that nobody asks for, in place of an unsent one with the same details."""
-        self.journal.needs_format = True
-        unsent = [one for one in self._notes[self._notes_sent :] if one["part"] != note["part"]]
-        self._notes[self._notes_sent :] = [*unsent, note]
-        self.wake()
+    def call_from_thread(self, function: Callable[..., None], *arguments: object) -> None:
+        """Has the loop call something before it saves an output that comes later."""
+        self._has_threads = True
+        self._loop.call_soon_threadsafe(function, *arguments)
 
     def fail(self, error: BaseException) -> None:
         """Fails the attempt for a branch that the handler does not await."""
-        if not (self.is_over or self.is_closed or self.decided.done()):
+        if not (self.is_over or self.is_closed or self.outcome):
             if not isinstance(error, TaskFailed) or error.__cause__:
                 _log.error("%s failed", self._what, exc_info=error)
             self._decide(describe(error), Suspended(), list(self.awaited))
@@ -154,16 +152,19 @@ class Pump:
         self._decide(failure(refused.code, str(refused), refused.permanent), refused, list(self.awaited))
 
     def _decide(self, outcome: Result, error: BaseException, calls: list[Call]) -> None:
-        if not self.decided.done():
-            self.decided.set_result(outcome)
+        if self.outcome is None:
+            self.outcome = outcome
+            resolve(self._watcher)
             for call in calls:
                 if call.answer is not None and not call.answer.done():
                     call.answer.set_exception(error)
 
     async def until(self, task: asyncio.Task[Any], timeout: float | None = None) -> None:
         """Waits until a task has ended, or the outcome is decided."""
-        ends: list[asyncio.Future[Any]] = [task, self.decided]
-        await asyncio.wait(ends, timeout=timeout, return_when=asyncio.FIRST_COMPLETED)
+        if self.outcome is None:
+            watcher = self._watcher = self._loop.create_future()
+            task.add_done_callback(lambda _: resolve(watcher))
+            await (watcher if timeout is None else asyncio.wait([watcher], timeout=timeout))
 
     async def settle(self, has_failed: bool) -> None:
         """Waits until no part is running, such as those beside one that has failed. The handler has ended."""
@@ -172,39 +173,82 @@ class Pump:
             for call in self.root.held:
                 if call.answer is not None:
                     call.answer.cancel()
-        if self.awaited or self.running or self.finished or self._notes or self.root.branches.alive:
+        if self.awaited or self.running or self.finished or self.saver.notes or self.root.branches.alive:
             self.wake()
             assert self._delivering is not None, "the run is not closed"
             await self.until(self._delivering, _SIBLINGS if has_failed else None)
-            if self.running and not self.decided.done():
+            if self.running and self.outcome is None:
                 _log.warning("%s has failed; canceling its parts %s", self._what, self._running_names())
 
     def _running_names(self) -> str:
         return ", ".join(repr(call.name) for call in self.running)
 
     def wake(self) -> None:
-        self._changed.set()
-        if self.parked.done():
+        """Sees to it that whatever has become due is done."""
+        if self.may_park and self.parked.done():
             # Something else than a result has moved the handler, which must do nothing without its task.
             self.unpark()
-        elif self._delivering is None and not self.is_closed:
+        if self._delivering is not None:
+            self._changed.set()
+        elif self.is_closed:
+            return
+        elif self.finished and self._has_lone_output():
+            self._save_lone_output()
+        elif self.finished or self.active or self.waits or self.saver.notes or self.is_over:
             # In a context of its own, so that it does not count as a branch. Never eagerly, in the midst of a turn.
             self._delivering = contextvars.Context().run(asyncio.Task, self._deliver(), loop=self._loop)
 
+    def _has_lone_output(self) -> bool:
+        """Whether all that is due is an output which nothing can overtake, and which needs no thread to be decoded."""
+        if len(self.finished) != 1 or self.saver.unanswered or self._has_threads or self.is_over or self.outcome:
+            return False
+        return self._is_sequential() and 0 < len(self.finished[0][1].get("output_json", "")) <= SMALL_CHARS_MAX
+
+    def _save_lone_output(self) -> None:
+        call, result = self.finished[0]
+        try:
+            self.saver.begin([*self._take_failures(call.scope), result], self._deliver_lone_output)
+        except Exception as error:
+            self._give_up(error)
+
+    def _deliver_lone_output(self, saved: wire.Saved) -> None:
+        try:
+            self.saver.end(saved)
+            call, result = self.finished.pop(0)
+            if call.needs_decoding:
+                call.output = json.loads(result["output_json"])
+            resolve(call.answer)
+        except Exception as error:
+            self._give_up(error)
+        if self._delivering is not None:
+            self._changed.set()
+
     async def _deliver(self) -> None:
         try:
-            while not self.decided.done():
+            # A lone output goes first, even if its call has been canceled since.
+            while self.saver.unanswered:
+                self._changed.clear()
+                await self._changed.wait()
+            while self.outcome is None:
                 await self._turn()
                 self._changed.clear()
                 if await self._step():
                     continue
                 if self.is_over and not self.running and not self.active:
                     return
+                if self._is_sequential() and not (self.awaited or self.active or self.is_over):
+                    # The next output may be a lone one again.
+                    self._delivering = None
+                    return
                 await self._pause()
-        except TaskFailed as refused:
-            self.refuse(refused)
         except Exception as error:
-            _log.exception("%s failed", self._what)
+            self._give_up(error)
+
+    def _give_up(self, error: Exception) -> None:
+        if isinstance(error, TaskFailed):
+            self.refuse(error)
+        else:
+            _log.error("%s failed", self._what, exc_info=error)
             self._decide(describe(error), Suspended(), list(self.awaited))
 
     async def _turn(self) -> None:
@@ -235,7 +279,7 @@ class Pump:
 
     def _owns(self, handle: Any) -> bool:
         found = handle._context.get(branches.current)
-        return found is not None and found.owner is self.id
+        return found is not None and found.branches.owner is self.id
 
     async def _pause(self) -> None:
         """Waits until there may be something to do."""
@@ -273,8 +317,8 @@ class Pump:
             await self._deliver_recorded()
         elif self.finished:
             await self._record()
-        elif self._notes:
-            await self._save([])
+        elif self.saver.notes:
+            await self.saver.save([])
         elif not self.is_over and self._is_quiet() and self._has_waits():
             await self._end_with_waits()
         else:
@@ -367,10 +411,10 @@ class Pump:
                 self._refuse_repetition(first)
                 return False
         # The next worker must not take another way than this one.
-        await self._save(self._take_failures(scope))
+        await self.saver.save(self._take_failures(scope))
         for call in calls:
             scope.held.pop(call, None)
-            _resume(call)
+            resolve(call.answer)
         return True
 
     def _refuse_repetition(self, call: Call) -> None:
@@ -381,7 +425,7 @@ class Pump:
         branches = outer.scope.branches
         # Some frameworks never look idle, so only these signs of a late branch are worth the long wait.
         is_of_other = record.branch not in ("", outer.branch) or (outer is call and branches.is_busy(record.branch))
-        patience = _PATIENCE_WITH_OWNER if is_of_other or holding.has_timer(branches) else _PATIENCE
+        patience = _PATIENCE_WITH_OWNER if is_of_other or holding.has_timer(outer.scope) else _PATIENCE
         if self.is_over or branches.are_idle() or self._stalled() >= min(patience, self._patience_max):
             raise skipped.changed(call, record)
 
@@ -403,8 +447,8 @@ class Pump:
         """Delivers the next failure, or saves the next outputs."""
         call, result = self.finished[0]
         if "failure" in result:
-            self.finished.popleft()
-            if _resume(call):
+            self.finished.pop(0)
+            if resolve(call.answer):
                 call.scope.failures.append(result)
             return
         calls, results, size = [], [], 0
@@ -416,12 +460,12 @@ class Pump:
             part = result.get("part", {})
             size += len(result["name"]) + len(result["output_json"]) + len(part.get("input_json", ""))
             size += sum(len(item["text"]) for item in part.get("items", ()))
-        await self._save(results)
-        self._recorded.extend(self.finished.popleft() for _ in calls)
+        await self.saver.save(results)
+        self._recorded, self.finished = self.finished[: len(calls)], self.finished[len(calls) :]
         await self._deliver_recorded()
 
     async def _deliver_recorded(self) -> None:
-        call, result = self._recorded.popleft()
+        call, result = self._recorded.pop(0)
         await _hand_over(call, result["output_json"])
 
     async def _end_with_waits(self) -> None:
@@ -431,41 +475,18 @@ class Pump:
         renewal = next((wait for wait in waits.values() if "renew_json" in wait), None)
         outcome = renewal or {"waits": {"waits": [wait for call, wait in waits.items() if not call.is_local]}}
         if not self._changed.is_set():
-            await self._save(self._take_failures(self.root), before_wait="renew_json" not in outcome)
+            await self.saver.save(self._take_failures(self.root), before_wait="renew_json" not in outcome)
         # Otherwise a branch has done something meanwhile.
         if not self._changed.is_set() and waits and all(call.is_awaited for call in waits):
-            if self.may_park and not renewal and not holding.has_timer(self.root.branches):
+            if self.may_park and not renewal and not holding.has_timer(self.root):
                 self.parked.set_result(outcome)
                 await self._changed.wait()
             else:
                 self._decide(outcome, Suspended(), list(waits))
 
-    async def _save(self, results: list[Result], before_wait: bool = False) -> None:
-        # They stay listed until they are saved, so that the run does not end before.
-        self._notes_sent = len(self._notes)
-        results = [*self._notes, *results]
-        if (results or before_wait) and self.journal.needs_format and not self.journal.has_format:
-            self.journal.has_format = True
-            results = [FORMAT, *results]
-        if results:
-            refused = await self._send(wire.Save(task=self.task, after=self.journal.count, results=results))
-            if refused is not None:
-                raise TaskFailed(refused["message"], code=refused["code"], permanent=refused["permanent"])
-            self.journal.count += len(results)
-            del self._notes[: self._notes_sent]
-            self._notes_sent = 0
-
 
 async def _hand_over(call: Call, output_json: str) -> None:
     """Lets a call go on with its output. If the call decoded a large one itself, later results would overtake it."""
-    if output_json and call.is_awaited:
+    if output_json and call.needs_decoding and call.is_awaited:
         call.output = await from_json(output_json)
-    _resume(call)
-
-
-def _resume(call: Call) -> bool:
-    """Lets a call go on. Returns whether anybody still waits for it."""
-    if call.answer is None or call.answer.done():
-        return False
-    call.answer.set_result(None)
-    return True
+    resolve(call.answer)

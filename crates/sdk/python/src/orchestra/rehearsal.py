@@ -17,9 +17,9 @@ from . import differences, wire
 from .chat import Chat
 from .differences import ReplayDiffers
 from .failure import TaskFailed, restore
+from .handlers import Handler
 from .offline import Call, Run
 from .script import Script
-from .worker import Handler
 
 # The cost of replays grows with the square of their number. After so many, a run goes on to the end.
 _REPLAYS_MAX = 200

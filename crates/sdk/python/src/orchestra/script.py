@@ -13,7 +13,7 @@ from typing import Any, Literal
 from . import processes, wire
 from .durations import Duration, to_millis
 from .failure import TaskFailed, encode, failure, text_of
-from .pump import Result
+from .saver import Result
 from .updates import SIGNAL_PREFIX
 from .values import from_json
 

@@ -16,7 +16,7 @@ from .conversation import Conversation, Link, unlinked
 from .durations import Duration
 from .failure import TaskFailed, build, encode
 from .models import Returned, returned_model
-from .options import Part, ReservedPart, Usage
+from .options import Part, ReservedPart, Usage, plain_part
 from .parts import Parts
 from .transcript import Item, Sink, Transcript, hiding
 from .updates import OpenQuestion, Update, Updates
@@ -205,7 +205,7 @@ class Task:
         A function may be called again if the worker is lost before its result is saved: give what it changes elsewhere
         a key that stays the same, such as `f"{task.idempotency_key}/charge"`.
         """
-        part = name if isinstance(name, Part) else Part(name)
+        part = name if isinstance(name, Part) else plain_part(name)
         work = functools.partial(processes.call, part.name, function, *args, **kwargs)
         if part.kind:
             work = functools.partial(self._transcribe, part, work)

@@ -13,14 +13,16 @@ from typing import Any
 
 from .files import Binary, File
 from .models import FIELD_TYPES, dump, is_model
-from .processes import in_thread
+from .threads import in_thread
 
 # Maximum size of a value as JSON. The cluster accepts no more.
 VALUE_BYTES_MAX = 64 << 20
 # The same for what describes a result: the data of a failure, or the input of a part.
 SMALL_BYTES_MAX = 64 << 10
+# A value of exactly such a type comes back from JSON as it is, and nobody can change it meanwhile.
+SCALARS = frozenset({str, int, float, bool, type(None)})
 # Up to this size and this number of members, a conversion takes milliseconds, and stays in the event loop.
-_SMALL_CHARS_MAX, _SMALL_MEMBERS_MAX = 1 << 20, 1 << 14
+SMALL_CHARS_MAX, _SMALL_MEMBERS_MAX = 1 << 20, 1 << 14
 # Up to this number of members, the faster encoder in C holds the interpreter's lock for a tenth of a second or so.
 _AT_ONCE_MEMBERS_MAX = 1 << 18
 # The cluster keeps integers of 64 bits, with or without a sign.
@@ -65,7 +67,7 @@ async def to_json(value: object, takes_models: bool = True) -> str:
     """The JSON text of a value. Tuples become arrays, models objects, and files and bytes file objects. Raises
     `NotJson` for anything else that would change, or `TooLarge`. It suspends only for a large value."""
     try:
-        _Checker(_SMALL_CHARS_MAX, _SMALL_MEMBERS_MAX, takes_models).check(value)
+        _Checker(SMALL_CHARS_MAX, _SMALL_MEMBERS_MAX, takes_models).check(value)
     except TooLarge:
         pass
     else:
@@ -100,7 +102,7 @@ def _encode_large(value: object, takes_models: bool) -> str:
 
 async def from_json(text: str | bytes) -> Any:
     """The value of a JSON text. It suspends only for a large one."""
-    if len(text) <= _SMALL_CHARS_MAX:
+    if len(text) <= SMALL_CHARS_MAX:
         return json.loads(text)
     return await in_thread("decode", lambda: _decode_large(text))
 

@@ -23,22 +23,21 @@ from urllib.parse import urlsplit
 import grpc
 import grpc.aio
 
-from . import conversation, parking, pieces, processes, wire
+from . import handlers, parking, pieces, processes, wire
 from .cache import Cache
 from .connection import Connector, Error, check_urls, close
 from .failure import TaskFailed, cut, describe
-from .journal import Journal
+from .handlers import Handler
 from .late import Bill, LateSaves, usages
-from .outbox import Outbox
+from .outbox import Outbox, batch
 from .output import Output
 from .parts import Parts
-from .task import Resources, current
+from .requests import Request, Requests, resolve
+from .saver import OnSaved
 from .task import Task as Task
 from .tokens import Bearer, Token
 from .tools import Tool, Toolbox
-from .values import from_json
 
-Handler = Callable[["Task"], Any]
 _H = TypeVar("_H", bound=Handler)
 _F = TypeVar("_F", bound=Callable[..., object])
 
@@ -49,8 +48,6 @@ _stoppable: set[Worker] = set()
 
 # The cluster keeps no more of a progress report.
 _PROGRESS_BYTES_MAX = 1024
-# More saved results than this are indexed in a thread.
-_FEW_RESULTS_MAX = 4096
 # Pauses between attempts to connect, in seconds. They double after every failure.
 _PAUSE_MIN, _PAUSE_MAX = 0.05, 1.0
 # A node that does not greet the worker within this time is given up.
@@ -109,10 +106,9 @@ class Worker:
         self._handlers: dict[str, Handler] = {}
         self._toolboxes: dict[str, Toolbox] = {}
         self._running: dict[str, asyncio.Task[None]] = {}
-        # The messages with outcomes that are not recorded yet, by task.
-        self._unrecorded: dict[str, wire.FromWorker] = {}
-        # The `save` or `fetch` of each task that has no answer yet, and who waits for that.
-        self._unanswered: dict[str, tuple[wire.FromWorker, asyncio.Future[Any]]] = {}
+        # The outcomes that are not recorded yet, by task.
+        self._unrecorded: dict[str, wire.Outcome] = {}
+        self._requests = Requests(self._send_request)
         self._outputs: dict[str, Output] = {}
         self._bills: dict[str, Bill] = {}
         self._late = LateSaves()
@@ -167,7 +163,7 @@ class Worker:
         if not self._is_leaving:
             self._is_leaving = True
             self._parking.close()
-            self._outbox.put(wire.FromWorker(leaving={}))
+            self._outbox.put(wire.Leaving())
             self._check_finished()
 
     async def run(self, *, handle_signals: bool = True) -> None:
@@ -217,6 +213,11 @@ class Worker:
             canceled, self._running = self._running, {}
             for running in canceled.values():
                 running.cancel()
+
+    @functools.cached_property
+    def _loop(self) -> asyncio.AbstractEventLoop:
+        """Known from the first task on, also to the threads of handlers."""
+        return asyncio.get_running_loop()
 
     def _log_lost(self, url: str, reason: str) -> None:
         """Logs that a node is lost, and from then on only every now and then."""
@@ -293,14 +294,11 @@ class Worker:
         self._learn(url, welcome.endpoints)
         # What was on its way to the last node may not have arrived.
         self._outbox = Outbox()
-        requests = [request for request, _ in self._unanswered.values()]
-        requests += [wire.FromWorker(save=save) for save in self._late.repeat()]
-        for output in self._outputs.values():
-            self._outbox.put(output)
-        for waiting in (*self._unrecorded.values(), *requests):
+        requests = [*self._requests.all_sent(), *self._late.repeat()]
+        for waiting in (*self._outputs.values(), *self._unrecorded.values(), *requests):
             self._outbox.put(waiting)
         if self._is_leaving:
-            self._outbox.put(wire.FromWorker(leaving={}))
+            self._outbox.put(wire.Leaving())
         return welcome
 
     async def _beat(self, interval: float) -> None:
@@ -309,15 +307,15 @@ class Worker:
             self._late.expire()
             self._check_finished()
             if self._outbox.is_empty:
-                self._outbox.put(wire.FromWorker(heartbeat={}))
+                self._outbox.put(wire.Heartbeat())
 
     async def _send(self, stream: Any, welcome: wire.Welcome) -> None:
         while True:
             messages = await self._outbox.take()
             if welcome.batches and len(messages) > 1:
-                messages = [wire.FromWorker(batch={"messages": messages})]
+                messages = [batch(messages)]
             for sent in messages:
-                for piece in pieces.split(sent.SerializeToString()):
+                for piece in pieces.split(sent):
                     await stream.write(piece)
 
     async def _receive(self, stream: Any, url: str) -> None:
@@ -333,23 +331,26 @@ class Worker:
         """Handles a message. Returns whether the connection goes on."""
         kind = received.WhichOneof("message")
         if kind == "task":
-            self._running[received.task.id] = asyncio.create_task(self._run(received.task))
+            assigned = received.task
+            self._running[assigned.id] = self._loop.create_task(self._run(assigned))
         elif kind == "recorded":
             self._drop(received.recorded)
         elif kind == "revoked":
             self._drop(received.revoked)
         elif kind == "saved":
-            request, _ = self._unanswered.get(received.saved.task, (None, None))
-            if request is not None and received.saved.HasField("journal"):
-                self._cache.append(request.save, received.saved.journal)
-            self._answer(received.saved)
-            self._late.note_answer(received.saved.task)
-            self._check_finished()
+            self._note_saved(received.saved)
         elif kind == "fetched":
-            self._answer(received.fetched)
+            self._requests.answer(received.fetched)
         elif kind == "endpoints":
             self._learn(url, received.endpoints.endpoints)
         return kind != "leave"
+
+    def _note_saved(self, saved: wire.Saved) -> None:
+        if (answered := self._requests.answer(saved)) is None:
+            self._late.note_answer(saved.task)
+            self._check_finished()
+        elif isinstance(answered, wire.Save) and saved.HasField("journal"):
+            self._cache.append(answered, saved.journal)
 
     def _learn(self, url: str, addresses: list[str]) -> None:
         """Remembers the nodes of the cluster, beside those that the worker was given."""
@@ -360,103 +361,93 @@ class Worker:
     def _drop(self, task: str) -> None:
         """Forgets a task that the cluster no longer needs."""
         self._unrecorded.pop(task, None)
-        self._close_bill(task)
-        if unanswered := self._unanswered.pop(task, None):
-            unanswered[1].cancel()
+        self._release(task)
         if running := self._running.pop(task, None):
             running.cancel()
         self._check_finished()
 
-    def _close_bill(self, task: str) -> None:
-        """Sees to it that the calls of models count which a run leaves behind."""
+    def _release(self, task: str) -> None:
+        """Gives up the requests of a run. The calls of models that it leaves behind still count."""
         if bill := self._bills.pop(task, None):
-            if (unanswered := self._unanswered.get(task)) and usages(unanswered[0].save):
-                self._late.keep(unanswered[0].save)
+            if isinstance(unanswered := self._requests.drop(task), wire.Save) and usages(unanswered):
+                self._late.keep(unanswered)
             bill.close()
 
     def _save_late(self, save: wire.Save) -> None:
         self._late.keep(save)
-        self._outbox.put(wire.FromWorker(save=save))
-
-    def _answer(self, answer: wire.Saved | wire.Fetched) -> None:
-        if (unanswered := self._unanswered.pop(answer.task, None)) and not unanswered[1].done():
-            unanswered[1].set_result(answer)
-
-    def _report(self, sent: wire.FromWorker) -> None:
-        """Sends the message with an outcome, and keeps it until that is recorded."""
-        self._unrecorded[sent.outcome.task] = sent
-        self._outbox.put(sent)
+        self._outbox.put(save)
 
     def _check_finished(self) -> None:
         if self._is_leaving and not self._running and not self._unrecorded and self._late.is_empty:
             self._finished.set()
 
-    async def _ask(self, task: str, request: wire.FromWorker) -> Any:
-        """Sends a request of a task, also to later nodes, and returns the answer."""
-        # A part may ask its conversation while another one is saved, and an answer names only the task.
-        while (earlier := self._unanswered.get(task)) and not earlier[1].done():
-            await asyncio.wait([earlier[1]])
-        if task not in self._running:
-            raise asyncio.CancelledError
-        self._bills[task].note_sent(request.save)
-        answer: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
-        self._unanswered[task] = (request, answer)
+    def _send_request(self, request: wire.Save | wire.Fetch) -> None:
+        if isinstance(request, wire.Save):
+            task = request.task
+            self._bills[task].note_sent(request)
+            # What a part has written goes ahead of its result, even if it is not announced yet.
+            if not (output := self._outputs[task]).is_empty:
+                self._outbox.put(output)
         self._outbox.put(request)
-        try:
-            return await answer
-        finally:
-            if self._unanswered.get(task, (None, None))[1] is answer:
-                del self._unanswered[task]
 
-    async def _inquire(self, loop: asyncio.AbstractEventLoop, task: str, fields: dict[str, Any]) -> wire.Saved:
+    def _save(self, save: wire.Save, on_saved: OnSaved) -> None:
+        if save.task in self._running:
+            self._requests.add(Request(save, on_saved))
+
+    async def _ask(self, request: wire.Save | wire.Fetch) -> Any:
+        """Sends a request of a task, and returns the answer."""
+        if request.task not in self._running:
+            raise asyncio.CancelledError
+        answer: asyncio.Future[Any] = self._loop.create_future()
+        self._requests.add(Request(request, functools.partial(resolve, answer), answer.cancel))
+        return await answer
+
+    async def _inquire(self, task: str, fields: dict[str, Any]) -> wire.Saved:
         """Works in any thread. If the caller is canceled, the answer must still not pass for that of a later save."""
-        asking = self._ask(task, wire.FromWorker(save={"task": task, **fields}))
-        saved: wire.Saved = await asyncio.shield(asyncio.wrap_future(asyncio.run_coroutine_threadsafe(asking, loop)))
+        asking = asyncio.run_coroutine_threadsafe(self._ask(wire.Save(task=task, **fields)), self._loop)
+        saved: wire.Saved = await asyncio.shield(asyncio.wrap_future(asking))
         return saved
 
-    async def _call_conversation(self, loop: asyncio.AbstractEventLoop, task: str, call: dict[str, str]) -> str:
-        saved = await self._inquire(loop, task, {"conversation": call})
+    async def _call_conversation(self, task: str, call: dict[str, str]) -> str:
+        saved = await self._inquire(task, {"conversation": call})
         if saved.HasField("refused"):
             raise TaskFailed(saved.refused.message, code=saved.refused.code, permanent=saved.refused.permanent)
         return saved.conversation_json
 
-    async def _save(self, save: wire.Save) -> dict[str, Any] | None:
-        """Saves results of a task, and returns why that is impossible, if so."""
-        saved = await self._ask(save.task, wire.FromWorker(save=save))
-        if not saved.HasField("refused"):
-            return None
-        return {"code": saved.refused.code, "message": saved.refused.message, "permanent": saved.refused.permanent}
-
     async def _run(self, assigned: wire.Task) -> None:
-        loop, id = asyncio.get_running_loop(), assigned.id
-
-        def announce(output: Output) -> None:
-            # The handler may be in a thread of its own, which may outlive the loop.
-            with contextlib.suppress(RuntimeError):
-                loop.call_soon_threadsafe(lambda: self._outbox.put(output))
-
-        output = self._outputs[id] = Output(id, announce)
-        self._bills[id] = Bill(id, self._save_late)
+        id = assigned.id
+        output = self._outputs[id] = Output(id, self._announce)
+        self._bills[id] = Bill(id, self._save_late, self._loop)
         what = f"task of session {assigned.session}, step {assigned.step},"
         try:
-            sent = wire.FromWorker(outcome={"task": id, **await self._handle(assigned, output, what)})
+            outcome = wire.Outcome(task=id, **await self._handle(assigned, output, what))
         except (Exception, asyncio.CancelledError) as error:
             if id not in self._running:
                 raise
             # Without an outcome, the task would keep its slot for ever.
             _log.error("%s failed: %s", what, error, exc_info=not isinstance(error, TaskFailed))
-            sent = wire.FromWorker(outcome={"task": id, **describe(error)})
+            outcome = wire.Outcome(task=id, **describe(error))
         finally:
             self._outputs.pop(id, None)
             has_text = output.close()
-            self._close_bill(id)
+            self._release(id)
         # A revoked task is not reported.
         if self._running.pop(id, None):
-            if sent.outcome.WhichOneof("result") in ("output_json", "renew_json"):
+            if outcome.WhichOneof("result") in ("output_json", "renew_json"):
                 self._cache.forget(id)
             if has_text:
                 self._outbox.put(output)
-            self._report(sent)
+            self._unrecorded[id] = outcome
+            self._outbox.put(outcome)
+
+    def _announce(self, output: Output) -> None:
+        # The handler may be in a thread of its own, which may outlive the loop.
+        with contextlib.suppress(RuntimeError):
+            self._loop.call_soon_threadsafe(lambda: self._outbox.put(output))
+
+    def _report(self, task: str, text: str) -> None:
+        # The handler may be in a thread of its own.
+        self._loop.call_soon_threadsafe(lambda: self._outbox.put_progress(task, cut(text, _PROGRESS_BYTES_MAX)))
 
     def _write_answer(self, task: str, piece: dict[str, Any]) -> None:
         if (output := self._outputs.get(task)) is not None:
@@ -464,69 +455,27 @@ class Worker:
 
     async def _handle(self, assigned: wire.Task, output: Output, what: str) -> dict[str, Any]:
         """Runs the handler of a task with all its saved results, and returns the fields of its outcome."""
-        loop, bill = asyncio.get_running_loop(), self._bills[assigned.id]
-
-        def report(task: str, text: str) -> None:
-            # The handler may be in a thread of its own.
-            loop.call_soon_threadsafe(lambda: self._outbox.put_progress(task, cut(text, _PROGRESS_BYTES_MAX)))
-
-        saved = await self._cache.load(assigned, lambda fetch: self._ask(assigned.id, wire.FromWorker(fetch=fetch)))
-        if run := await self._parking.resume(assigned, saved, self._save, bill.add, output.write):
-            return await self._parking.outcome(assigned, run)
-
-        def make_parts(journal: Journal, timeout: float | None) -> Parts:
-            parts = Parts(assigned.id, journal, self._save, what, timeout, self._concurrent_waits, bill.add)
-            parts.trial = functools.partial(self._inquire, loop) if assigned.trial else None
-            return parts
-
-        link = functools.partial(self._call_conversation, loop)
-        links = {"_report": report, "_call_conversation": link, "_write": output.write}
-        write_answer = self._write_answer if assigned.feature_level >= 5 else None
-        task = await new_task(assigned, saved, make_parts, _write_answer=write_answer, **links)
-        handler = functools.partial(call_handler, self._handlers[task.queue], task)
+        id, saved = output.task, assigned.saved[:]
+        note_usage = self._bills[id].add
+        if assigned.HasField("journal"):
+            saved = await self._cache.load(assigned, self._ask)
+            if run := await self._parking.resume(assigned, saved, self._save, note_usage, output.write):
+                return await self._parking.outcome(assigned, run)
+        journal, timeout = await handlers.new_journal(saved), handlers.timeout(assigned)
+        parts = Parts(id, journal, self._save, what, timeout, self._concurrent_waits, note_usage)
+        parts.trial = self._inquire if assigned.trial else None
+        task = await handlers.new_task(
+            assigned,
+            parts,
+            _report=self._report,
+            _call_conversation=self._call_conversation,
+            _write=output.write,
+            _write_answer=self._write_answer if assigned.feature_level >= 5 else None,
+        )
+        handler = functools.partial(handlers.call_handler, self._handlers[task.queue], task)
         if len(saved) < parking.RESULTS_MIN:
-            return await task._parts.handle(handler)
+            return await parts.handle(handler)
         return await self._parking.outcome(assigned, self._parking.start(assigned, task, handler))
-
-
-async def new_task(
-    assigned: wire.Task,
-    saved: list[wire.SavedResult],
-    make_parts: Callable[[Journal, float | None], Parts],
-    **links: Any,
-) -> Task:
-    """What a handler is given, with or without a node. `links` are the fields of the task that need a connection."""
-    has_few = len(saved) <= _FEW_RESULTS_MAX
-    journal = Journal(saved) if has_few else await processes.in_thread("index", lambda: Journal(saved))
-    timeout = assigned.timeout_ms / 1000 or None
-    return Task(
-        id=assigned.id,
-        session=assigned.session,
-        step=assigned.step,
-        queue=assigned.queue,
-        attempt=assigned.attempt,
-        input=await from_json(assigned.input_json or "null"),
-        idempotency_key=assigned.idempotency_key,
-        traceparent=assigned.traceparent,
-        timeout=timeout,
-        resources=Resources(assigned.resources.memory_bytes or None, assigned.resources.millicpus / 1000 or None),
-        _parts=make_parts(journal, timeout),
-        _feature_level=assigned.feature_level,
-        **links,
-    )
-
-
-async def call_handler(handler: Handler, task: Task) -> Any:
-    current.set(task)
-    if task._parts.journal.has(conversation.OPENING):
-        return await conversation.take_turn(task, lambda: _call_and_finish(handler, task))
-    return await _call_and_finish(handler, task)
-
-
-async def _call_and_finish(handler: Handler, task: Task) -> Any:
-    output = await processes.call(task.id, handler, task)
-    await task._finish_updates("ended")
-    return output
 
 
 def _stop_all() -> None:
