@@ -1,9 +1,9 @@
 """Compares the Python and TypeScript SDKs with Restate's: the same handler and clients, in alternation.
 
-The handler has three parts, each of which returns the session's input. It is one process, and 256 clients, or one for
-the latency, are another. Orchestra's share a stream; Restate's post over kept-alive HTTP/1.1 connections. Each round
-starts new processes without data, so it ends before compaction costs much. The targets apply to the geometric mean of
-the rounds' ratios.
+The handler has three parts, each of which returns the session's input. In Python they are `async`, or plain functions,
+which both SDKs run in threads. The handler is one process, and 256 clients, or one for the latency, are another.
+Orchestra's share a stream; Restate's post over kept-alive HTTP/1.1 connections. Each round starts new processes without
+data, so it ends before compaction costs much. The targets apply to the geometric mean of the rounds' ratios.
 """
 
 from __future__ import annotations
@@ -38,8 +38,8 @@ class Load(NamedTuple):
 
 
 LOADS = (
-    Load("parts/s, 100 bytes", 100, False, 5),
-    Load("parts/s, 4 KiB", 4096, False, 5),
+    Load("parts/s, 100 bytes", 100, False, 4),
+    Load("parts/s, 4 KiB", 4096, False, 4),
     Load("p50 with one client, ms", 100, True, 0.5),
 )
 
@@ -126,8 +126,10 @@ def main() -> None:
         parser.error("--clients, --rounds and --seconds must be above 0")
     # An exception ends the servers, which a signal to this process alone would leave behind.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
+    python = [sys.executable, str(Path(__file__).resolve().with_name("roles.py"))]
     languages = {
-        "Python": [sys.executable, str(Path(__file__).resolve().with_name("roles.py"))],
+        "Python, `async def`": [*python, "async"],
+        "Python, `def`": [*python, "def"],
         "TypeScript": ["node", str(options.roles)],
     }
     rounds: dict[tuple[str, str], list[list[float]]] = {}

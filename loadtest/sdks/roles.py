@@ -1,4 +1,7 @@
-"""The handler and the clients in Python: `roles.py SYSTEM serve URL`, or `roles.py SYSTEM load URL PHASES`."""
+"""The handler and the clients in Python: `roles.py KIND SYSTEM serve URL`, or `roles.py KIND SYSTEM load URL PHASES`.
+
+KIND is that of the parts' function: `async` or `def`.
+"""
 
 import asyncio
 import json
@@ -12,8 +15,15 @@ from urllib.parse import urlsplit
 Call = Callable[[str], Awaitable[object]]
 
 
-async def echo(value: str) -> str:
+async def async_echo(value: str) -> str:
     return value
+
+
+def plain_echo(value: str) -> str:
+    return value
+
+
+echo = {"async": async_echo, "def": plain_echo}[sys.argv[1]]
 
 
 async def serve_orchestra(url: str) -> None:
@@ -33,10 +43,14 @@ async def serve_orchestra(url: str) -> None:
 
 async def serve_restate(url: str) -> None:
     import restate
+    from restate.serde import JsonSerde
+
+    # By default, it would inspect the function's signature for each part.
+    options = restate.RunOptions(serde=JsonSerde())
 
     async def parts(context: restate.Context, value: str) -> str:
         for name in "abc":
-            value = await context.run_typed(name, echo, value=value)
+            value = await context.run_typed(name, echo, options, value)
         return value
 
     service = restate.Service("Bench")
@@ -66,7 +80,7 @@ async def load_restate(url: str) -> None:
 
 
 async def load(call: Call) -> None:
-    print(json.dumps([await phase(call, *numbers) for numbers in json.loads(sys.argv[4])]))
+    print(json.dumps([await phase(call, *numbers) for numbers in json.loads(sys.argv[5])]))
 
 
 async def phase(call: Call, clients: int, payload_bytes: int, seconds: float) -> dict[str, object]:
@@ -85,4 +99,4 @@ async def phase(call: Call, clients: int, payload_bytes: int, seconds: float) ->
 
 
 if __name__ == "__main__":
-    asyncio.run(globals()[f"{sys.argv[2]}_{sys.argv[1]}"](sys.argv[3]))
+    asyncio.run(globals()[f"{sys.argv[3]}_{sys.argv[2]}"](sys.argv[4]))

@@ -8,7 +8,7 @@ target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 command -v npm >/dev/null || deploy/dev/setup.sh lint
 python=$(deploy/dev/python.sh bench-sdks grpcio==1.86.1 protobuf==7.37.1 \
   restate-sdk==1.5.5 uvicorn==0.59.0 zttp==0.0.35 aiohttp==3.14.5)
-modules=$(dirname "$(deploy/dev/npm.sh restate @restatedev/restate-server@1.8.1 @restatedev/restate-sdk@1.17.2)")
+modules=$(dirname "$(deploy/dev/npm.sh restate @restatedev/restate-server@1.8.1 @restatedev/restate-sdk@1.18.4)")
 restate=$(find "$modules" -type f -path '*/bin/restate-server' -size +1M)
 (cd crates/sdk/typescript && npm ci --silent)
 ln -sfn "$PWD/crates/sdk/typescript" "$modules/orchestra-sdk"
