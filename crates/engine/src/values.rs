@@ -22,7 +22,7 @@ use serde_json::{Value, json};
 use self::indexed::Indexed;
 pub(crate) use self::{
     results::{shortened_results, whole_text},
-    turns::{forget_conversations, with_omissions},
+    turns::{forget_conversation, forget_conversations, with_omissions},
 };
 
 /// Maximum size of a session's output in a response, in bytes. A larger one is streamed.

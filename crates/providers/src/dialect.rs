@@ -3,6 +3,7 @@
 //! Many vendors implement another vendor's format but reject parts of it, and models differ in the parameters and
 //! schemas that they take. If a refusal names such a part, the request is sent again with a [`Change`].
 
+mod body;
 mod hints;
 mod history;
 mod known;
@@ -14,10 +15,11 @@ mod schema;
 mod tools;
 
 use offload::offload;
-use serde_json::Value;
 
+pub use self::body::ENCODED_BYTES_MAX;
 use self::remedies::{LAST_RESORTS, REMEDIES, TOO_LOW_WORDS, words_of};
 pub(crate) use self::{
+    body::{Body, EncodedTurn},
     history::{PastBlock, PastCall, PastTurn, origin},
     known::KnownDialects,
     opening::{VendorMessage, VendorPart},
@@ -156,7 +158,7 @@ impl Change {
             Self::NoSerialCalls => "parallel_tool_calls was refused, and left out",
             Self::NoHints => "the request was refused: the client's hints were left out",
             Self::NoTemperature => "temperature was refused, and left out",
-            Self::NewLimitName => "max_tokens was refused, and sent as max_completion_tokens",
+            Self::NewLimitName => crate::LIMIT_RENAMED_NOTE,
             Self::DefaultLimit => "max_tokens was refused, and left out: the default limit applies",
             Self::LowerLimit => "max_tokens was refused, and lowered to 8192",
             Self::LowestLimit => "max_tokens was refused, and lowered to 4096",
@@ -208,6 +210,12 @@ impl Dialect {
         Self(self.0 & !(1 << change as u32))
     }
 
+    /// Only the changes that a wire format needs to write a turn. The others leave its encoding as it is.
+    fn for_turns(self) -> Self {
+        let changes = [Change::BlankReasoning, Change::PlaceholderSignatures, Change::NoPastReasoning];
+        changes.into_iter().filter(|change| self.has(*change)).fold(Self::default(), Self::with)
+    }
+
     fn changes(self) -> impl Iterator<Item = Change> {
         let mut left = self;
         REMEDIES.into_iter().map(|(change, _)| change).chain(LAST_RESORTS).filter(move |&change| {
@@ -225,12 +233,12 @@ impl Dialect {
         }
     }
 
-    /// The body of a request in this dialect, with placeholders for the content of its files.
-    pub(crate) fn body(self, target: impl Into<Target>, request: &Request) -> Value {
+    /// The body of a request in this dialect.
+    pub(crate) fn body(self, target: impl Into<Target>, request: &Request) -> Body {
         let target: Target = target.into();
-        let mut body = target.wire.body(&VendorRequest::new(target, self, request));
+        let mut body = Body::new(&VendorRequest::new(target, self, request));
         if let Some(relay) = &request.relay {
-            hints::write(target.wire, self, relay, &mut body);
+            hints::write(target.wire, self, relay, &mut body.fields);
         }
         body
     }
@@ -279,7 +287,7 @@ impl Dialect {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     use super::*;
     use crate::Wire;
@@ -310,7 +318,7 @@ mod tests {
     #[test]
     fn json_without_a_schema_is_requested_in_the_prompt() {
         let body = Dialect::default().body(Wire::OpenAi, &request(None));
-        assert_eq!(body["messages"][0]["content"], format!("List.\n\n{JSON_RULE}"));
+        assert_eq!(body.fields["messages"][0]["content"], format!("List.\n\n{JSON_RULE}"));
     }
 
     #[test]

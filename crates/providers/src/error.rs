@@ -8,9 +8,13 @@ mod kind;
 #[cfg(test)]
 mod tests;
 
-use std::time::{Duration, SystemTime};
+use std::{
+    sync::LazyLock,
+    time::{Duration, SystemTime},
+};
 
 use machine::FailureClass;
+use memchr::memmem::Finder;
 use reqwest::{StatusCode, header::HeaderMap};
 use serde_json::Value;
 
@@ -75,7 +79,16 @@ pub(crate) fn reported(value: &Value) -> Option<VendorError> {
     read(value, &mut found, DEPTH_MAX).then_some(found)
 }
 
+/// Whether [`in_body`] may find an error in this JSON. This takes a fraction of the time that parsing does.
+pub(crate) fn may_be_in(json: &str) -> bool {
+    // The last one is for names and values whose letters are escaped.
+    static MARKS: LazyLock<[Finder<'static>; 5]> =
+        LazyLock::new(|| ["error", "detail\"", "code\"", "base_resp", "\\u00"].map(Finder::new));
+    MARKS.iter().any(|mark| mark.find(json.as_bytes()).is_some())
+}
+
 /// Finds the error in a body: in the field that most vendors use, or the body itself if it is marked as an error.
+/// [`may_be_in`] has to know each field that this looks for.
 pub(crate) fn in_body(body: &Value) -> Option<VendorError> {
     if let Some(found) = body.get("error").and_then(reported) {
         return Some(found);

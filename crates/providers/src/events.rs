@@ -9,6 +9,8 @@
 
 /// Maximum size of an event by default, in bytes. Larger ones are rejected before they are buffered.
 const EVENT_BYTES_MAX: usize = 8 << 20;
+/// How much of the memory of an event is kept for the next one, in bytes.
+const REUSED_BYTES_MAX: usize = 4 << 10;
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
 /// An event.
@@ -72,14 +74,26 @@ impl EventParser {
     /// # Errors
     ///
     /// The stream cannot be read any further.
-    pub fn push(&mut self, mut piece: &[u8]) -> Result<Vec<Event>, StreamError> {
+    pub fn push(&mut self, piece: &[u8]) -> Result<Vec<Event>, StreamError> {
         let mut completed = Vec::new();
+        self.read(piece, |event| {
+            completed.push(std::mem::take(event));
+            Ok::<_, StreamError>(())
+        })?;
+        Ok(completed)
+    }
+
+    /// Like [`Self::push`], but lends each event, so that the next one can have its memory.
+    pub(crate) fn read<E: From<StreamError>>(
+        &mut self,
+        mut piece: &[u8],
+        mut on_event: impl FnMut(&mut Event) -> Result<(), E>,
+    ) -> Result<(), E> {
         if !piece.is_empty() && std::mem::take(&mut self.is_after_cr) {
             piece = piece.strip_prefix(b"\n").unwrap_or(piece);
         }
-        while let Some(at) = piece.iter().position(|byte| matches!(byte, b'\r' | b'\n')) {
-            self.buffer(&piece[..at])?;
-            let is_cr = piece[at] == b'\r';
+        while let Some(at) = memchr::memchr2(b'\r', b'\n', piece) {
+            let (line, is_cr) = (&piece[..at], piece[at] == b'\r');
             piece = &piece[at + 1..];
             if is_cr {
                 match piece.first() {
@@ -88,36 +102,48 @@ impl EventParser {
                     None => self.is_after_cr = true,
                 }
             }
-            completed.extend(self.end_line()?);
+            if self.end_line(line)? {
+                self.end_event(&mut on_event)?;
+            }
         }
-        self.buffer(piece)?;
-        Ok(completed)
+        Ok(self.buffer(piece)?)
     }
 
     /// Ends the stream. Returns the event that was still open.
     pub(crate) fn end(mut self) -> Result<Option<Event>, StreamError> {
-        let event = self.end_line()?;
-        Ok(event.or_else(|| self.take()))
+        self.end_line(&[])?;
+        Ok(self.has_data.then_some(self.event))
+    }
+
+    fn check_room(&self, bytes: &[u8]) -> Result<(), StreamError> {
+        let bytes_max = self.bytes_max.unwrap_or(EVENT_BYTES_MAX);
+        if self.buffered() + bytes.len() > bytes_max { Err(StreamError::TooLong(bytes_max)) } else { Ok(()) }
     }
 
     fn buffer(&mut self, bytes: &[u8]) -> Result<(), StreamError> {
-        let bytes_max = self.bytes_max.unwrap_or(EVENT_BYTES_MAX);
-        if self.buffered() + bytes.len() > bytes_max {
-            return Err(StreamError::TooLong(bytes_max));
-        }
+        self.check_room(bytes)?;
         self.line.extend_from_slice(bytes);
         Ok(())
     }
 
-    fn end_line(&mut self) -> Result<Option<Event>, StreamError> {
+    /// Reads a line, of which `rest` is not buffered yet. Returns whether it is empty.
+    fn end_line(&mut self, rest: &[u8]) -> Result<bool, StreamError> {
+        if self.line.is_empty() {
+            self.check_room(rest)?;
+            return self.read_line(rest);
+        }
+        self.buffer(rest)?;
         let line = std::mem::take(&mut self.line);
-        let mut bytes = line.as_slice();
+        self.read_line(&line)
+    }
+
+    fn read_line(&mut self, mut bytes: &[u8]) -> Result<bool, StreamError> {
         if !std::mem::replace(&mut self.has_started, true) {
             bytes = bytes.strip_prefix(BYTE_ORDER_MARK).unwrap_or(bytes);
         }
         let text = std::str::from_utf8(bytes).map_err(|_| StreamError::NotUtf8)?;
         if text.is_empty() {
-            return Ok(self.take());
+            return Ok(true);
         }
         let (field, value) = text.split_once(':').unwrap_or((text, ""));
         let value = value.strip_prefix(' ').unwrap_or(value);
@@ -134,14 +160,20 @@ impl EventParser {
             // Comments and unknown fields.
             _ => {}
         }
-        Ok(None)
+        Ok(false)
     }
 
-    /// Takes the current event, unless it has no data.
-    fn take(&mut self) -> Option<Event> {
+    /// Hands on the current event, unless it has no data.
+    fn end_event<E>(&mut self, on_event: impl FnOnce(&mut Event) -> Result<(), E>) -> Result<(), E> {
         self.last_id = self.id.take().or_else(|| self.last_id.take());
-        let event = std::mem::take(&mut self.event);
-        std::mem::take(&mut self.has_data).then_some(event)
+        if std::mem::take(&mut self.has_data) {
+            on_event(&mut self.event)?;
+        }
+        for text in [&mut self.event.name, &mut self.event.data] {
+            text.clear();
+            text.shrink_to(REUSED_BYTES_MAX);
+        }
+        Ok(())
     }
 }
 

@@ -5,25 +5,23 @@
 //! idle timeout. Reasoning and keep-alives are signs of life. Vendors that ignore the request for streaming
 //! are supported too.
 //!
-//! While a call waits, it holds its connection and a reference to its request, and no copy of that request.
+//! While a call waits, it holds its connection and a reference to its request, and not the body that it has sent.
 
 mod body;
 mod exchange;
+mod read;
 mod request;
 
 use std::{sync::Arc, time::Duration};
 
 use base64::Engine as _;
 use headroom::Intake;
-use reqwest::{Client, Response, Url};
+use reqwest::{Client, Url};
 use serde_json::{Map, Value};
 use tokio::time::{Instant, timeout_at};
 
 pub use self::request::check_body;
-use self::{
-    body::Body,
-    exchange::{connection_error, read_body},
-};
+use self::{exchange::read_body, read::Reader};
 use crate::{
     BatchLimits, CallError, CallFuture, Cloud, Completion, Delta, DeltaSink, EmbedFuture, Embeddings,
     Provider, Redactor, Request, Route, Secret, Settings, Turn, Wire,
@@ -38,13 +36,6 @@ const ERROR_CHARS_MAX: usize = 500;
 const VECTORS_BYTES_MAX: usize = 32 << 20;
 /// Maximum size of an answer that is not streamed, or of one line of a streamed one, in bytes.
 const BODY_BYTES_MAX: usize = 8 << 20;
-/// An answer takes memory in steps of this size, in bytes. Below it, nothing counts, so an ordinary answer never waits
-/// behind downloads. The provider's slots limit how many there are.
-const MEMORY_STEP_BYTES: usize = 256 << 10;
-/// Timeout for the end of the stream, once the vendor has sent the finish reason and the usage.
-const END_TIMEOUT: Duration = Duration::from_secs(2);
-/// Timeout for the usage, once the vendor has sent the finish reason.
-const USAGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long before the caller's timeout an answer is broken off, so that the caller still learns what it has cost.
 const TIMEOUT_MARGIN: Duration = Duration::from_millis(20);
 /// The port on which Ollama listens by default.
@@ -86,15 +77,6 @@ pub struct HttpProvider {
     credentials: Option<Arc<Credentials>>,
     /// See [`Provider::endpoint`].
     endpoint: String,
-}
-
-/// Where an answer goes while it arrives, and until when.
-#[derive(Clone, Copy)]
-struct Reader<'a> {
-    /// When an answer that has begun is broken off.
-    limit: Option<Instant>,
-    on_delta: Option<DeltaSink<'a>>,
-    intake: Option<&'a Intake>,
 }
 
 /// Why there is no answer, and what the vendor said if another form of the request may be accepted.
@@ -284,57 +266,6 @@ impl HttpProvider {
             Some(embedder) => embedder.read(&headers, &body, texts),
             None => wire.read_embeddings(&body, texts),
         })
-    }
-
-    /// Reads an answer to its end.
-    async fn read(
-        &self,
-        mut response: Response,
-        sent_bytes: usize,
-        started: Instant,
-        answer: &mut Answer,
-        Reader { mut limit, on_delta, intake }: Reader<'_>,
-    ) -> Result<(), CallError> {
-        let (wire, idle) = (self.options.wire, self.options.idle_timeout);
-        let (mut body, mut received) = (Body::Unknown, 0);
-        let mut deadline = started + self.options.first_token_timeout;
-        while !answer.has_ended && !answer.is_too_long() {
-            let piece = match timeout_at(deadline, response.chunk()).await {
-                Ok(Ok(Some(piece))) => piece,
-                Ok(Ok(None)) => break,
-                // The answer itself is complete.
-                Ok(Err(_)) | Err(_) if answer.finish_reason.is_some() => break,
-                Ok(Err(error)) => return Err(connection_error(error)),
-                Err(_) if matches!(body, Body::Unknown) => return Err(self.first_token_timeout_error()),
-                Err(_) if limit == Some(deadline) => return Err(CallError::timeout()),
-                Err(_) => {
-                    let message = format!("the answer stalled for {idle:?}");
-                    return Err(CallError::transient("idle_timeout", message, true));
-                }
-            };
-            body.push(wire, &piece, answer)?;
-            answer.pass_on(on_delta);
-            answer.pass_on_usage(sent_bytes, on_delta);
-            if body.is_stream() {
-                answer.first_chunk.get_or_insert_with(|| started.elapsed());
-            }
-            received += piece.len();
-            answer.check_stream(received)?;
-            let held = answer.held_bytes() + body.buffered();
-            if let Some(intake) = intake.filter(|_| held > MEMORY_STEP_BYTES) {
-                let before = intake.waited();
-                Box::pin(intake.expect(held.next_multiple_of(MEMORY_STEP_BYTES), 0)).await;
-                limit = limit.map(|limit| limit + intake.waited().saturating_sub(before));
-            }
-            let is_finished = answer.finish_reason.is_some() && wire.has_final_finish_reason();
-            let end_timeout = if answer.usage.received.is_some() { END_TIMEOUT } else { USAGE_TIMEOUT };
-            let timeout = if is_finished { end_timeout.min(idle) } else { idle };
-            deadline = Instant::now() + timeout;
-            if let Some(limit) = limit.filter(|_| body.is_stream()) {
-                deadline = deadline.min(limit);
-            }
-        }
-        body.end(wire, answer)
     }
 
     fn first_token_timeout_error(&self) -> CallError {

@@ -34,6 +34,7 @@ mod proxy;
 mod relay;
 mod router;
 mod settings;
+mod shared_turn;
 pub mod simulated;
 mod slots;
 mod supervisor;
@@ -51,6 +52,7 @@ pub use breaker::{Breaker, BreakerOptions, BreakerState};
 pub use cache::{CacheOptions, CacheStatus, PendingEntry, Reuse, SharedFuture, SharedStore, SharedValue};
 pub use cloud::{Azure, Bedrock, Cloud, Vertex};
 pub use delta::{Delta, DeltaSink};
+pub use dialect::ENCODED_BYTES_MAX;
 pub use error::{blames_content, retry_after};
 pub use events::{Event, EventParser, StreamError};
 pub use gate::Caller;
@@ -65,12 +67,19 @@ pub use router::{
 };
 pub use secrets::{RedactedObject, Redactor, Secret};
 pub use settings::{Effort, Header, ModelSettings, PromptCache, PromptCacheTtl, Settings, check_header};
+pub use shared_turn::SharedTurn;
 pub use supervisor::Supervisor;
 pub use surrogates::mended_json;
 pub use wire::Wire;
 
 /// The adjustment of a call whose vendor does not stream.
 pub const NO_STREAM_NOTE: &str = "stream was refused, and left out";
+/// The only adjustment that names the token limit, and leaves its value alone.
+pub const LIMIT_RENAMED_NOTE: &str = "max_tokens was refused, and sent as max_completion_tokens";
+/// The adjustment of a call that writes the summary of a conversation.
+pub const SUMMARY_NOTE: &str = "this call summarizes the exchanges that are left out";
+/// How the adjustment of a call ends that lacks the first exchanges of its conversation.
+pub const TRIMMED_NOTE_END: &str = " exchanges are left out";
 
 /// The failure code of a call that was not made, because the store of its secret is unavailable. It is no attempt.
 pub const SECRET_STORE_UNAVAILABLE: &str = "secret_store_unavailable";
@@ -108,7 +117,7 @@ pub struct Request {
     /// The tools that the model may call.
     pub tools: Vec<Tool>,
     /// Earlier turns in which the model called tools, with the results.
-    pub turns: Vec<Turn>,
+    pub turns: Vec<SharedTurn>,
     /// Why the model's last answer was unusable; empty if it was usable.
     pub correction: String,
     /// A JSON Schema that the answer must satisfy.

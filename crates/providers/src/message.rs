@@ -8,7 +8,7 @@ pub use self::{
     parse::{InvalidMessage, parse_files, parse_messages},
 };
 pub(crate) use self::{file::splice, parse::parse_message};
-use crate::Request;
+use crate::{Request, Turn};
 
 /// An earlier message.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -64,6 +64,17 @@ impl Content {
     }
 }
 
+impl Turn {
+    /// The texts of its calls and results.
+    pub(crate) fn texts(&self) -> impl Iterator<Item = &str> {
+        let calls = self.calls.iter().map(|call| call.arguments.as_str());
+        let results = self.results.iter().flat_map(|result| {
+            [result.text.as_str()].into_iter().chain(result.rest.iter().filter_map(Content::text))
+        });
+        [self.text.as_str()].into_iter().chain(calls).chain(results)
+    }
+}
+
 impl Request {
     /// Whether the user has the last word before the model's turns, so that there is something to answer.
     #[must_use]
@@ -101,15 +112,14 @@ impl Request {
             .chain(self.contents().filter_map(Content::text))
     }
 
+    /// The texts that the model has to read apart from the calls and results of its turns.
+    pub(crate) fn texts_around_turns(&self) -> impl Iterator<Item = &str> {
+        self.opening_texts().chain(self.tools.iter().map(|tool| tool.description.as_str()))
+    }
+
     /// The texts that the model has to read.
     pub(crate) fn texts(&self) -> impl Iterator<Item = &str> {
-        let turns = self.turns.iter().flat_map(|turn| {
-            let calls = turn.calls.iter().map(|call| &call.arguments);
-            [&turn.text].into_iter().chain(calls).chain(turn.results.iter().map(|result| &result.text))
-        });
-        let tools = self.tools.iter().map(|tool| &tool.description);
-        let between_files = self.result_contents().filter_map(Content::text);
-        self.opening_texts().chain(tools.chain(turns).map(String::as_str)).chain(between_files)
+        self.texts_around_turns().chain(self.turns.iter().flat_map(|turn| turn.texts()))
     }
 
     /// The size of those texts.

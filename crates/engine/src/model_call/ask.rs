@@ -23,7 +23,7 @@ use crate::{
     job::Job,
     outcome::{permanent, wait_ms},
     permits::{Permit, WaitFlag},
-    values::shortened_results,
+    values::{forget_conversation, shortened_results},
 };
 
 /// What the models have replied to a [`Query`], with what it takes to judge that.
@@ -99,12 +99,15 @@ async fn ask_chat(
     caller: Caller<'_>,
     permit: &mut Permit<'_>,
 ) -> Answer {
-    let shortened = shortened_results(&chat.request.turns);
+    let (shortened, has_turns) = (shortened_results(&chat.request.turns), !chat.request.turns.is_empty());
     let mut answer = match chat.transcript.take() {
         Some(transcript) => send_with_transcript(job, agent, chat, transcript, caller, permit).await,
         None => send(job, agent, chat, caller, permit).await,
     };
     answer.report.calls.iter_mut().for_each(|call| call.adjustments.extend_from_slice(&shortened));
+    if has_turns && answer.result.as_ref().is_ok_and(|completion| completion.tool_calls.is_none()) {
+        forget_conversation(job.work.session, job.work.step);
+    }
     answer
 }
 

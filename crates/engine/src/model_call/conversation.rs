@@ -11,7 +11,10 @@ use machine::{
     SessionRow, limits,
 };
 use offload::offload;
-use providers::{Answer, Caller, Content, Message, Request, Reuse, Role, Turn, parse_files};
+use providers::{
+    Answer, Caller, Content, Message, Request, Reuse, Role, SUMMARY_NOTE, SharedTurn, TRIMMED_NOTE_END,
+    parse_files,
+};
 use serde_json::{Value, json};
 use workers::conversation::{Question, Summary, UsedTool, Window, late_note, tokens};
 use workflow::{ConversationSettings, OnOverflow};
@@ -223,7 +226,7 @@ impl Conversation {
                     Box::pin(self.withdrawals.carry_out(job, turn, &mut request)).await;
                 }
                 Ok(None) if self.has_turns && !self.is_trial => {
-                    self.tools = used_tools(take(&mut request.turns), self.settings.context_tokens);
+                    self.tools = used_tools(&take(&mut request.turns), self.settings.context_tokens);
                     Box::pin(self.summarize(
                         job,
                         (role, &request.idempotency_key),
@@ -253,7 +256,7 @@ impl Conversation {
         let router = &job.context.services.router;
         let mut answer = router.ask(role, request, Caller { on_delta: None, ..caller }, None).await;
         for call in &mut answer.report.calls {
-            call.adjustments.push("this call summarizes the exchanges that are left out".to_owned());
+            call.adjustments.push(SUMMARY_NOTE.to_owned());
         }
         // Readers take the last call for the one that has answered.
         let place = report.calls.len().saturating_sub(1);
@@ -291,7 +294,7 @@ impl Conversation {
     /// A sentence for the report, if the request lacks any exchange.
     fn left_out(&self) -> Option<String> {
         let (last, count) = (self.first() - 1, self.row.exchanges);
-        (last > 0).then(|| format!("the first {last} of the conversation's {count} exchanges are left out"))
+        (last > 0).then(|| format!("the first {last} of the conversation's {count}{TRIMMED_NOTE_END}"))
     }
 
     /// What a transcript has instead of the exchanges.
@@ -335,13 +338,13 @@ impl Conversation {
     }
 }
 
-fn used_tools(turns: Vec<Turn>, context_tokens: u64) -> Vec<UsedTool> {
-    let calls = turns.into_iter().flat_map(|turn| turn.calls.into_iter().zip(turn.results));
+fn used_tools(turns: &[SharedTurn], context_tokens: u64) -> Vec<UsedTool> {
+    let calls = turns.iter().flat_map(|turn| turn.calls.iter().zip(&turn.results));
     let mut tools: Vec<_> = calls
         .map(|(call, result)| UsedTool {
-            name: call.tool,
-            arguments: call.arguments,
-            result: whole_text(&result),
+            name: call.tool.clone(),
+            arguments: call.arguments.clone(),
+            result: whole_text(result),
         })
         .collect();
     UsedTool::fit(&mut tools, context_tokens);

@@ -6,7 +6,7 @@ use std::borrow::Cow;
 
 use ids::Seq;
 use machine::{EventData, Failure, NodeKind, Read as _, Usage};
-use providers::{Content, EMPTY_ANSWER, MALFORMED_OUTPUT, Request, Reuse, Turn};
+use providers::{Content, EMPTY_ANSWER, MALFORMED_OUTPUT, Request, Reuse};
 use workflow::{Agent, Format, Tool};
 
 use super::{
@@ -115,14 +115,14 @@ async fn chat(job: &Job, agent: &Agent) -> Result<Option<Query>, Failure> {
     let templates = [agent.prompt.as_str(), agent.system.as_str()];
     let found = job.read(|rows| {
         let reuse = caching::reuse(job, agent, agent.temperature, rows);
-        let turns = rows.values.turns(rows.row.detail)?;
+        let turns = rows.values.turns(job.work.step, rows.row.detail)?;
         let kind = rows.definition.nodes.get(usize::from(job.work.step.node)).map(|node| &node.kind);
         let is_last_turn =
             matches!(kind, Some(NodeKind::Agent { turns_max, .. }) if turns.len() + 1 >= usize::from(*turns_max));
         Ok((correction(job, rows), turns, reuse, is_last_turn, transcript::begin(job, agent, rows)))
     })?;
     let Some((correction, turns, reuse, is_last_turn, transcript)) = found else { return Ok(None) };
-    if !job.hold(turns.iter().map(Turn::bytes).sum()) {
+    if !job.hold(turns.iter().map(|turn| turn.bytes()).sum()) {
         return Ok(None);
     }
     let Some(mut rendered) = texts::render(job, &templates).await?.map(Vec::into_iter) else {

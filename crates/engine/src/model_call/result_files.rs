@@ -4,7 +4,7 @@
 //! or that was billed, because each of those needs its own entry in the report.
 
 use machine::Call;
-use providers::{Answer, Caller, Request, Reuse, Router, Turn, blames_content};
+use providers::{Answer, Caller, Request, Reuse, Router, blames_content};
 
 use super::omissions::{CONTEXT_EXCEEDED, add_report, is_refused, time_left};
 
@@ -15,7 +15,7 @@ pub(super) async fn ask(
     caller: Caller<'_>,
     reuse: Option<&Reuse>,
 ) -> Answer {
-    let copy = request.turns.iter().any(Turn::has_files).then(|| Box::new(request.clone()));
+    let copy = request.turns.iter().any(|turn| turn.has_files()).then(|| Box::new(request.clone()));
     let answer = router.ask(role, request, caller, reuse).await;
     match copy.filter(|_| is_blocked(&answer)) {
         Some(request) => Box::pin(ask_without(router, (role, request), caller, answer)).await,
@@ -31,10 +31,13 @@ async fn ask_without(
 ) -> Answer {
     let count = request.turns.len();
     for (turns, which) in [(count - 1, "earlier results"), (count, "the results of tools")] {
-        if !is_blocked(&answer) || !request.turns[..turns].iter().any(Turn::has_files) {
+        if !is_blocked(&answer) || !request.turns[..turns].iter().any(|turn| turn.has_files()) {
             continue;
         }
-        request.turns[..turns].iter_mut().for_each(Turn::leave_out_files);
+        request.turns[..turns]
+            .iter_mut()
+            .filter(|turn| turn.has_files())
+            .for_each(|turn| turn.to_mut().leave_out_files());
         // A vendor may refuse a key that it has seen with another body, or repeat its refusal.
         request.idempotency_key.push_str("/f");
         let caller = Caller { timeout: time_left(caller.timeout, &answer.report), ..caller };
@@ -62,7 +65,7 @@ fn is_blocked(answer: &Answer) -> bool {
 mod tests {
     use std::sync::Arc;
 
-    use providers::{CallError, CallFuture, Completion, Provider, ToolResult, Usage, parse_files};
+    use providers::{CallError, CallFuture, Completion, Provider, ToolResult, Turn, Usage, parse_files};
     use serde_json::json;
 
     use super::*;
@@ -100,7 +103,7 @@ mod tests {
             {
                 let turns = pictures.map(|media_type| {
                     let result = ToolResult { rest: vec![picture(media_type)], ..ToolResult::default() };
-                    Turn { results: vec![result], ..Turn::default() }
+                    Turn { results: vec![result], ..Turn::default() }.into()
                 });
                 let request = Request { turns: turns.into(), ..Request::default() };
                 let answer = Box::pin(ask(&router, ("default", request), Caller::default(), None)).await;

@@ -58,7 +58,7 @@ impl Withdrawals {
             let (Ok(text) | Err(text)) = result;
             results.push(ToolResult { text: text.to_owned(), rest: Vec::new(), failed: result.is_err() });
         }
-        request.turns.push(Turn { results, ..turn.clone() });
+        request.turns.push(Turn { results, ..turn.clone() }.into());
         request.idempotency_key.push_str("/w");
         self.rounds += 1;
     }

@@ -71,7 +71,7 @@ impl Session {
                     }
                     (Reply::Value(value), _) => completed(&value),
                     (Reply::Calls(calls), Task::Agent(agent)) => {
-                        self.calls(agent, row.detail, calls).unwrap_or_else(failed)
+                        self.calls(agent, (step, row.detail), calls).unwrap_or_else(failed)
                     }
                     (Reply::Calls(_), _) => return Err("only an agent can answer with `calls`".to_owned()),
                 }
@@ -210,10 +210,11 @@ impl Session {
     fn calls(
         &self,
         agent: &Agent,
-        detail: StepDetail,
+        (step, detail): (StepId, StepDetail),
         calls: Vec<(String, Value)>,
     ) -> Result<Resolution, Failure> {
-        let turns = self.values().turns(detail).map_err(|error| permanent("value_unavailable", &error))?;
+        let turns =
+            self.values().turns(step, detail).map_err(|error| permanent("value_unavailable", &error))?;
         let count = turns.iter().map(|turn| turn.calls.len()).sum::<usize>() + calls.len();
         if let Some(max) = agent.calls_max.filter(|max| count > *max as usize) {
             return Err(permanent("calls_exhausted", &format!("more than {max} tool calls")));

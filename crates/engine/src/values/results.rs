@@ -3,7 +3,7 @@
 use ids::ScopeId;
 use machine::{OutputRef, Read};
 use offload::offload;
-use providers::{Content, File, ToolResult, Turn, parse_files};
+use providers::{Content, File, SharedTurn, ToolResult, Turn, parse_files};
 use serde_json::{Value, json};
 
 use super::{Error, JsonWriter, Values};
@@ -39,7 +39,7 @@ impl<R: Read> Values<'_, R> {
         };
         let mut files = Files::default();
         // A file that begins later lies behind more text than the model sees.
-        let has_files = String::from_utf8_lossy(&output).contains("\"base64\"");
+        let has_files = memchr::memmem::find(&output, b"\"base64\"").is_some();
         let whole = match has_files.then(|| self.text(OutputRef::Scope(scope))).transpose() {
             Err(Error::TooLarge | Error::ReadLimit) => None,
             whole => whole?,
@@ -193,7 +193,7 @@ pub(super) fn drop_files(turn: &mut Turn) {
 
 /// A sentence for each result of the last turn that the model sees only the beginning of, and one for all files that
 /// had no room.
-pub(crate) fn shortened_results(turns: &[Turn]) -> Vec<String> {
+pub(crate) fn shortened_results(turns: &[SharedTurn]) -> Vec<String> {
     // Only the note about the truncation makes a result exceed the limit.
     let is_truncated = |result: &ToolResult| {
         let note = if result.text.ends_with(NO_ROOM) { NO_ROOM.len() } else { 0 };

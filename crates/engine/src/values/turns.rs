@@ -9,7 +9,7 @@ use bytes::Bytes;
 use ids::{Digest, ScopeId, Seq, SessionId, StepId};
 use machine::{EventData, Key, NodeKind, OutputRef, Read, Row, StepDetail, limits};
 use offload::offload;
-use providers::Turn;
+use providers::{ENCODED_BYTES_MAX, SharedTurn, Turn};
 use quick_cache::{
     DefaultHashBuilder, OptionsBuilder, Weighter,
     sync::{Cache, DefaultLifecycle},
@@ -27,17 +27,17 @@ const OMISSIONS: &str = r#"{"left_out":"#;
 const CACHE_BYTES: u64 = 128 << 20;
 /// So few that the cache does not divide its memory into parts, of which none would have room for a long one.
 const CONVERSATIONS_EXPECTED: usize = 32;
-/// The part of the cache that keeps entries until others are used repeatedly. Ours are used once, so it fills up with
-/// agents that have ended, and running ones have only the rest. It must have room for the longest conversation.
+/// The part of the cache that keeps entries until others are used repeatedly. It may fill up with agents that have
+/// failed, and running ones then have only the rest. It must have room for the longest conversation.
 const CACHE_HOT_SHARE: f64 = 0.52;
-/// Number of turns from which a conversation is cached. Most agents end before.
-const CACHED_TURNS_MIN: usize = 8;
+/// Number of turns that are read without leaving the thread's other tasks to another one.
+const INLINE_TURNS_MAX: usize = 8;
 
-/// The turns before a turn, by the hash of that turn's event. It covers all earlier events, so no entry is ever out of
-/// date. With these, a turn reads only its own rows and those of the turn before it.
+/// For each agent that runs, the turns before its latest one. With these, a turn reads only its own rows and those of
+/// the turn before it, and its request encodes only these two.
 static CONVERSATIONS: LazyLock<Conversations> = LazyLock::new(conversations);
 
-type Conversations = Cache<(SessionId, Digest), Conversation, Size>;
+type Conversations = Cache<(SessionId, StepId), Conversation, Size>;
 
 fn conversations() -> Conversations {
     let mut options = OptionsBuilder::new();
@@ -54,9 +54,11 @@ fn conversations() -> Conversations {
 #[derive(Clone)]
 struct Size;
 
-impl Weighter<(SessionId, Digest), Conversation> for Size {
-    fn weight(&self, _: &(SessionId, Digest), conversation: &Conversation) -> u64 {
-        (conversation.bytes + conversation.file_bytes + conversation.turns.len() * 1_024) as u64
+impl Weighter<(SessionId, StepId), Conversation> for Size {
+    fn weight(&self, _: &(SessionId, StepId), conversation: &Conversation) -> u64 {
+        let encoded_bytes = conversation.bytes.min(ENCODED_BYTES_MAX);
+        (conversation.bytes + encoded_bytes + conversation.file_bytes + conversation.turns.len() * 1_024)
+            as u64
     }
 }
 
@@ -64,6 +66,9 @@ impl Weighter<(SessionId, Digest), Conversation> for Size {
 #[derive(Clone, Default)]
 struct Conversation {
     turns: Vec<Arc<StoredTurn>>,
+    /// In the cache, the hash of the event of the turn that follows. It covers all earlier events, so an entry that is
+    /// out of date is never used.
+    next: Digest,
     bytes: usize,
     /// The size of the files in its results, which `bytes` does not count.
     file_bytes: usize,
@@ -92,7 +97,7 @@ impl Conversation {
 /// A turn, and what its event says.
 #[derive(Clone, Default)]
 struct StoredTurn {
-    turn: Turn,
+    turn: SharedTurn,
     /// The [`arguments_hash`] of each call.
     hashes: Vec<u128>,
     /// The scope of its first call.
@@ -105,9 +110,14 @@ struct StoredTurn {
 
 impl StoredTurn {
     fn drop_files(&mut self) {
-        drop_files(&mut self.turn);
+        drop_files(self.turn.to_mut());
         self.file_bytes = 0;
     }
+}
+
+/// Frees the cached turns of an agent that has its answer.
+pub(crate) fn forget_conversation(session: SessionId, agent: StepId) {
+    CONVERSATIONS.remove(&(session, agent));
 }
 
 /// Empties the cache of conversations. Rows that cannot be read look like missing ones, so it may hold a wrong result.
@@ -135,13 +145,12 @@ impl<R: Read> Values<'_, R> {
     /// # Errors
     ///
     /// The turns are too large, or part of them is missing.
-    pub fn turns(&self, detail: StepDetail) -> Result<Vec<Turn>, Error> {
+    pub fn turns(&self, agent: StepId, detail: StepDetail) -> Result<Vec<SharedTurn>, Error> {
         let StepDetail::Turn { answered, .. } = detail else { return Ok(Vec::new()) };
         let latest = self.stored_turn(answered)?;
-        let mut conversation = self.turns_before(&latest)?;
+        let mut conversation = self.turns_before(agent, &latest)?;
         self.append(&mut conversation, latest)?;
-        let Conversation { turns, bytes, .. } = conversation;
-        Ok(offload(bytes, || turns.iter().map(|stored| stored.turn.clone()).collect()))
+        Ok(conversation.turns.iter().map(|stored| stored.turn.clone()).collect())
     }
 
     /// What the request of an agent's last turn has lacked after a refusal; null if nothing.
@@ -167,33 +176,25 @@ impl<R: Read> Values<'_, R> {
         let turn: Turn = serde_json::from_slice(&answer).map_err(|_| Error::NotJson)?;
         let hashes = turn.calls.iter().map(|call| arguments_hash(&call.arguments)).collect();
         let (first, previous, bytes) = (*first, *previous, answer.len());
-        Ok(StoredTurn { turn, hashes, first, previous, digest, bytes, file_bytes: 0 })
+        Ok(StoredTurn { turn: turn.into(), hashes, first, previous, digest, bytes, file_bytes: 0 })
     }
 
-    fn turns_before(&self, latest: &StoredTurn) -> Result<Conversation, Error> {
-        if let Some(cached) = CONVERSATIONS.get(&(self.session, latest.digest)) {
-            return Ok(cached);
-        }
-        let (mut conversation, mut superseded) = (Conversation::default(), None);
-        let (mut unread, mut next) = (Vec::new(), latest.previous);
-        while let Some(seq) = next {
+    fn turns_before(&self, agent: StepId, latest: &StoredTurn) -> Result<Conversation, Error> {
+        let key = (self.session, agent);
+        let mut cached = latest.previous.and_then(|_| CONVERSATIONS.get(&key));
+        let mut cached_before = |turn: &StoredTurn| cached.take_if(|cached| cached.next == turn.digest);
+        let (mut found, mut unread, mut next) = (cached_before(latest), Vec::new(), latest.previous);
+        while let Some(seq) = next.filter(|_| found.is_none()) {
             let turn = self.stored_turn(seq)?;
-            let key = (self.session, turn.digest);
-            next = turn.previous;
+            (found, next) = (cached_before(&turn), turn.previous);
             unread.push(turn);
-            if let Some(cached) = CONVERSATIONS.get(&key) {
-                (conversation, superseded, next) = (cached, Some(key), None);
-            }
         }
-        let bytes = unread.len().saturating_sub(CACHED_TURNS_MIN) * RESULT_BYTES_MAX;
-        offload(bytes, || {
-            unread.into_iter().rev().try_for_each(|turn| self.append(&mut conversation, turn))
-        })?;
-        if let Some(key) = superseded {
-            CONVERSATIONS.remove(&key);
-        }
-        if conversation.turns.len() >= CACHED_TURNS_MIN {
-            CONVERSATIONS.insert((self.session, latest.digest), conversation.clone());
+        let mut conversation = Conversation { next: latest.digest, ..found.unwrap_or_default() };
+        if !unread.is_empty() {
+            offload(unread.len().saturating_sub(INLINE_TURNS_MAX) * RESULT_BYTES_MAX, || {
+                unread.into_iter().rev().try_for_each(|turn| self.append(&mut conversation, turn))
+            })?;
+            CONVERSATIONS.insert(key, conversation.clone());
         }
         Ok(conversation)
     }
@@ -203,11 +204,11 @@ impl<R: Read> Values<'_, R> {
         let scopes = (stored.first.0..).take(stored.turn.calls.len()).map(ScopeId);
         for scope in scopes {
             let (result, file_bytes) = self.result(scope)?;
-            stored.turn.results.push(result);
+            stored.turn.to_mut().results.push(result);
             stored.file_bytes += file_bytes;
             // At once, as a turn may have many calls.
             if stored.file_bytes > FILES_BYTES_MAX {
-                drop_files(&mut stored.turn);
+                drop_files(stored.turn.to_mut());
             }
         }
         conversation.bytes += stored.bytes + stored.turn.results.iter().map(text_len).sum::<usize>();
@@ -249,7 +250,7 @@ impl<R: Read> Values<'_, R> {
             (0..stored.hashes.len()).filter(is_equal).collect()
         };
         let mut taken = BTreeSet::new();
-        for stored in &self.turns_before(&latest)?.turns {
+        for stored in &self.turns_before(agent, &latest)?.turns {
             let numbered =
                 equal_calls(stored).into_iter().zip((0_u32..).filter(|number| !taken.contains(number)));
             let succeeded = numbered.filter(|(other, _)| !stored.turn.results[*other].failed);
@@ -273,7 +274,7 @@ impl<R: Read> Values<'_, R> {
         let Some(StepDetail::Turn { answered, .. }) = row.map(|row| row.detail) else { return Ok(None) };
         let latest = self.stored_turn(answered)?;
         let Some(&wanted) = latest.hashes.get(usize::from(place)) else { return Ok(None) };
-        let before = self.turns_before(&latest)?;
+        let before = self.turns_before(agent, &latest)?;
         for turn in std::iter::once(&latest).chain(before.turns.iter().rev().map(|turn| &**turn)) {
             for (scope, _) in
                 (turn.first.0..).map(ScopeId).zip(&turn.hashes).filter(|(_, hash)| **hash == wanted)
@@ -397,21 +398,24 @@ mod tests {
             agent = resolve(&mut tables, tool, Resolution::Completed(format!("{:?}", result(number)).into()));
             let view = Counting(&tables, Cell::new(0));
             let detail = tables.step(session, agent.step).unwrap().detail;
-            let turns = Values::new(&view, session, &definition).turns(detail).unwrap();
+            let turns = Values::new(&view, session, &definition).turns(agent.step, detail).unwrap();
             assert_eq!(turns.len(), number + 1);
             assert!([0, number / 2, number].iter().all(|turn| turns[*turn].results[0].text == result(*turn)));
-            assert!(view.1.get() < 100, "turn {number} reads {} rows", view.1.get());
+            assert!(view.1.get() < 30, "turn {number} reads {} rows", view.1.get());
         }
+        assert!(CONVERSATIONS.get(&(session, agent.step)).is_some());
+        forget_conversation(session, agent.step);
+        assert!(CONVERSATIONS.get(&(session, agent.step)).is_none());
     }
 
     #[test]
-    fn agents_that_have_ended_leave_room_in_the_cache_for_running_ones() {
+    fn agents_that_have_failed_leave_room_in_the_cache_for_running_ones() {
         let cache = conversations();
-        let key = |number| (SessionId::new(RegionId(0), ShardId(0), number), Digest::default());
+        let key = |number| (SessionId::new(RegionId(0), ShardId(0), number), StepId::default());
         for number in 0..5_000 {
             cache.insert(key(number), Conversation { bytes: 100_000, ..Conversation::default() });
         }
-        assert!((4_500..5_000).all(|number| cache.get(&key(number)).is_some()));
+        assert!((4_750..5_000).all(|number| cache.get(&key(number)).is_some()));
         let longest = CONVERSATION_BYTES_MAX + usize::from(limits::TURNS_MAX) * 1_024;
         cache.insert(key(5_000), Conversation { bytes: longest, ..Conversation::default() });
         assert!(cache.get(&key(5_000)).is_some());

@@ -63,7 +63,7 @@ mod tests {
         let text = "<think>hm</think>42";
         let asked = Request { prompt: "Reason in <think> tags.".into(), ..Request::default() };
         assert_eq!(after_reasoning(text, &asked), None);
-        let later = Request { turns: vec![Turn { text: text.into(), ..Turn::default() }], ..request };
+        let later = Request { turns: vec![Turn { text: text.into(), ..Turn::default() }.into()], ..request };
         assert_eq!(after_reasoning(text, &later), Some("42"));
     }
 }

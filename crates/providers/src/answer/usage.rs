@@ -135,8 +135,11 @@ pub(super) fn is_cut(request: &Request, usage: &Usage, cutting: Cutting) -> bool
 ///
 /// Every turn has the whole conversation, so the exact count would decode all its characters again each time.
 fn counted_unless_within(request: &Request, tokens: u64) -> Option<u64> {
-    let sum = |count: fn(&str) -> usize| request.texts().map(count).sum::<usize>() as u64;
-    (sum(tokens_min_bound) > tokens).then(|| sum(tokens_min))
+    let turns = request.turns.iter().map(|turn| {
+        *turn.derived().tokens_min_bound.get_or_init(|| turn.texts().map(tokens_min_bound).sum())
+    });
+    let bound: usize = request.texts_around_turns().map(tokens_min_bound).chain(turns).sum();
+    (bound as u64 > tokens).then(|| request.texts().map(tokens_min).sum::<usize>() as u64)
 }
 
 /// At least [`tokens_min`], and close to it for most texts: one for each place where a word may begin, and one for each

@@ -11,7 +11,7 @@ use super::{
     Change, Dialect, Target, VendorMessage, opening,
     results::{PastResult, Results},
 };
-use crate::{Part, Request, Turn, Wire};
+use crate::{Part, Request, SharedTurn, Wire};
 
 /// Introduces the reason why the last answer was unusable.
 const CORRECTION: &str = "Your last answer could not be used: ";
@@ -29,9 +29,13 @@ pub(crate) struct PastTurn<'a> {
     pub(crate) calls: Vec<PastCall<'a>>,
     /// The messages that follow the results of its calls.
     pub(crate) later: Vec<VendorMessage<'a>>,
-    turn: &'a Turn,
-    is_own: bool,
-    with_reasoning: bool,
+    /// See [`Dialect::for_turns`].
+    pub(crate) dialect: Dialect,
+    pub(super) shared: &'a SharedTurn,
+    pub(super) is_own: bool,
+    /// Whether later requests may have the same JSON for it. Files and corrections depend on more of the request, and a
+    /// client's own request has no successor.
+    pub(super) is_reusable: bool,
 }
 
 /// A tool call in an earlier turn.
@@ -66,16 +70,17 @@ impl PastTurn<'_> {
     /// reasoning. If the order is not known, as in the turns of release 0.3, it is reasoning, text and calls.
     pub(crate) fn blocks(&self, list: &str) -> Vec<PastBlock<'_>> {
         let mut reasoning = self.vendor_data.get(list).and_then(Value::as_array).into_iter().flatten();
-        let (mut rest, mut calls) = (self.turn.text.as_str(), self.calls.iter());
+        let (mut rest, mut calls) = (self.shared.text.as_str(), self.calls.iter());
         let mut blocks = Vec::new();
-        for part in self.turn.parts.iter().filter(|_| self.is_own) {
+        for part in self.shared.parts.iter().filter(|_| self.is_own) {
             match part {
                 Part::Reasoning => blocks.extend(reasoning.next().map(PastBlock::Reasoning)),
                 Part::Call => blocks.extend(calls.next().map(PastBlock::Call)),
                 Part::Text { bytes, phase, signature } => {
                     let (text, after) = rest.split_at_checked(*bytes).unwrap_or((rest, ""));
                     rest = after;
-                    let signature = signature.as_deref().filter(|_| self.with_reasoning);
+                    let signature =
+                        signature.as_deref().filter(|_| !self.dialect.has(Change::NoPastReasoning));
                     blocks.push(PastBlock::Text { text, phase: phase.as_deref(), signature });
                 }
             }
@@ -91,7 +96,7 @@ impl PastTurn<'_> {
     }
 }
 
-/// The value of [`Turn::origin`] for answers to this request.
+/// The value of [`crate::Turn::origin`] for answers to this request.
 pub(crate) fn origin(wire: Wire, request: &Request) -> String {
     format!("{} {} {}", wire.name(), request.provider, request.model)
 }
@@ -108,7 +113,7 @@ pub(super) fn append_correction(text: &mut String, correction: &str) {
 pub(super) fn past(target: Target, dialect: Dialect, request: &Request) -> Vec<PastTurn<'_>> {
     let origin = origin(target.wire, request);
     let with_reasoning = !dialect.has(Change::NoPastReasoning);
-    let mut ids = HashSet::new();
+    let mut ids = HashSet::with_capacity(request.turns.len());
     let mut turns = Vec::with_capacity(request.turns.len());
     for (number, turn) in request.turns.iter().enumerate() {
         let is_own = turn.origin == origin;
@@ -136,7 +141,9 @@ pub(super) fn past(target: Target, dialect: Dialect, request: &Request) -> Vec<P
             later.push(VendorMessage { is_user: true, parts: results.moved });
         }
         opening::extend(&mut later, &turn.later);
-        turns.push(PastTurn { text, vendor_data, calls, later, turn, is_own, with_reasoning });
+        let is_reusable = correction.is_empty() && !turn.has_files() && request.relay.is_none();
+        let dialect = dialect.for_turns();
+        turns.push(PastTurn { text, vendor_data, calls, later, dialect, shared: turn, is_own, is_reusable });
     }
     turns
 }

@@ -185,3 +185,19 @@ fn errors_during_an_answer_are_transient_by_default() {
     }
     assert!(in_body(&json!({"base_resp": {"status_code": 1004, "status_msg": "no"}})).is_some());
 }
+
+#[test]
+fn a_quick_look_misses_no_error() {
+    for body in [
+        r#"{"error": "no"}"#,
+        r#"[{"errors": ["no"]}]"#,
+        r#"{"type": "error"}"#,
+        r#"{"object": "\u0065rror"}"#,
+        r#"{"base_resp": {"status_code": 1}}"#,
+        r#"{"detail" : "no"}"#,
+        r#"{"code": 1, "message": "no"}"#,
+    ] {
+        assert!(in_body(&body.parse().unwrap()).is_some() && may_be_in(body), "{body}");
+    }
+    assert!(!may_be_in(r#"{"choices": [{"delta": {"content": "\"A\"\n", "reasoning_details": []}}]}"#));
+}

@@ -5,7 +5,7 @@ use crate::{
     CallError, Wire,
     answer::Answer,
     error,
-    events::{Event, EventParser, StreamError},
+    events::{EventParser, StreamError},
 };
 
 /// The body of an answer. Its first character determines the variant, because content types are unreliable.
@@ -45,17 +45,16 @@ impl Body {
         match self {
             Self::Unknown => {}
             Self::Events(events) => {
-                for event in events.push(piece).map_err(stream_error)? {
-                    read(wire, &event, answer)?;
-                }
+                events.read(piece, |event| read(wire, &event.name, &event.data, answer))?
             }
             Self::Lines(line) => {
-                line.extend_from_slice(piece);
-                while let Some(end) = line.iter().position(|byte| *byte == b'\n') {
-                    let rest = line.split_off(end + 1);
-                    read_line(wire, line, answer)?;
-                    *line = rest;
+                let mut start = 0;
+                for end in memchr::memchr_iter(b'\n', piece) {
+                    line.extend_from_slice(&piece[start..end]);
+                    read_line(wire, &std::mem::take(line), answer)?;
+                    start = end + 1;
                 }
+                line.extend_from_slice(&piece[start..]);
                 check_len(line)?;
             }
             Self::Whole(body) => {
@@ -70,8 +69,8 @@ impl Body {
         match self {
             Self::Unknown => Ok(()),
             // If this last event does not parse, the stream was cut inside it.
-            Self::Events(events) => match events.end().map_err(stream_error)? {
-                Some(event) if !answer.has_ended => wire.read(&event, answer).or(Ok(())),
+            Self::Events(events) => match events.end()? {
+                Some(event) if !answer.has_ended => wire.read(&event.name, &event.data, answer).or(Ok(())),
                 _ => Ok(()),
             },
             Self::Lines(line) if answer.has_ended || line.trim_ascii().is_empty() => Ok(()),
@@ -97,19 +96,20 @@ fn check_len(body: &[u8]) -> Result<(), CallError> {
     Err(CallError::permanent("answer_too_large", message))
 }
 
-fn read(wire: Wire, event: &Event, answer: &mut Answer) -> Result<(), CallError> {
-    if answer.has_ended { Ok(()) } else { wire.read(event, answer).map_err(malformed) }
+fn read(wire: Wire, name: &str, data: &str, answer: &mut Answer) -> Result<(), CallError> {
+    if answer.has_ended { Ok(()) } else { wire.read(name, data, answer).map_err(malformed) }
 }
 
 fn read_line(wire: Wire, line: &[u8], answer: &mut Answer) -> Result<(), CallError> {
-    let data = std::str::from_utf8(line).map_err(|_| stream_error(StreamError::NotUtf8))?;
-    read(wire, &Event { name: String::new(), data: data.to_owned() }, answer)
+    read(wire, "", std::str::from_utf8(line).map_err(|_| StreamError::NotUtf8)?, answer)
 }
 
-fn stream_error(error: StreamError) -> CallError {
-    match error {
-        StreamError::TooLong(_) => CallError::permanent("answer_too_large", error.to_string()),
-        StreamError::NotUtf8 => CallError::transient("stream_broken", error.to_string(), true),
+impl From<StreamError> for CallError {
+    fn from(error: StreamError) -> Self {
+        match error {
+            StreamError::TooLong(_) => Self::permanent("answer_too_large", error.to_string()),
+            StreamError::NotUtf8 => Self::transient("stream_broken", error.to_string(), true),
+        }
     }
 }
 

@@ -100,17 +100,15 @@ impl HttpProvider {
         let (version, body) = offload(text_bytes, || {
             let mut body = dialect.body(self.target(request), request);
             if let Some(model) = self.settings.models.get(model) {
-                fill(&mut body, &model.body);
+                fill(&mut body.fields, &model.body);
             }
-            fill(&mut body, &self.body);
-            let version = self.cloud.as_ref().and_then(|cloud| cloud.adapt(wire, model, &mut body));
-            if request.attachments().next().is_some() {
-                return (version, message::splice(&body.to_string(), request.attachments()));
+            fill(&mut body.fields, &self.body);
+            let version = self.cloud.as_ref().and_then(|cloud| cloud.adapt(wire, model, &mut body.fields));
+            let json = body.to_json(request.texts_around_turns().map(str::len).sum());
+            if request.attachments().next().is_none() {
+                return (version, vec![Bytes::from(json)]);
             }
-            // With room for escapes and structure, so that a long conversation is not copied while it grows.
-            let mut json = Vec::with_capacity(text_bytes + text_bytes / 4);
-            serde_json::to_writer(&mut json, &body).expect("a JSON value can be written to memory");
-            (version, vec![Bytes::from(json)])
+            (version, message::splice(str::from_utf8(&json).expect("JSON is UTF-8"), request.attachments()))
         });
         let path = self.cloud.as_ref().map_or_else(|| wire.path(model), |cloud| cloud.path(wire, model));
         let own = version.into_iter().chain([("idempotency-key", dialect.idempotency_key(request))]);

@@ -3,7 +3,9 @@
 use serde_json::Value;
 
 use super::{InvalidParameter, parse::Parsed};
-use crate::{Content, Message, Request, Role, ToolCall, ToolResult, Turn, message::parse_message};
+use crate::{
+    Content, Message, Request, Role, SharedTurn, ToolCall, ToolResult, Turn, message::parse_message,
+};
 
 /// Adds the messages to a request that has its tools.
 pub(super) fn read(messages: Value, request: &mut Request) -> Parsed<()> {
@@ -16,7 +18,7 @@ pub(super) fn read(messages: Value, request: &mut Request) -> Parsed<()> {
         let path = format!("messages[{index}]");
         check_effects(&given, &path)?;
         if has_tools && given["role"] == "tool" {
-            add_result(given, &path, request.turns.last_mut())?;
+            add_result(given, &path, request.turns.last_mut().map(SharedTurn::to_mut))?;
         } else if has_tools && given["role"] == "assistant" && given["tool_calls"].get(0).is_some() {
             let calls = calls(&given["tool_calls"].take(), &path)?;
             let text = if given["content"].is_null() {
@@ -26,12 +28,12 @@ pub(super) fn read(messages: Value, request: &mut Request) -> Parsed<()> {
             };
             // A call whose result is missing has failed.
             let results = vec![ToolResult { failed: true, ..ToolResult::default() }; calls.len()];
-            request.turns.push(Turn { text, calls, results, ..Turn::default() });
+            request.turns.push(Turn { text, calls, results, ..Turn::default() }.into());
         } else {
             let message = message(given, &path)?;
             match request.turns.last_mut() {
                 _ if message.content.is_empty() => {}
-                Some(turn) if message.role != Role::System => turn.later.push(message),
+                Some(turn) if message.role != Role::System => turn.to_mut().later.push(message),
                 _ => request.messages.push(message),
             }
         }

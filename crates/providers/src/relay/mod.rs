@@ -218,7 +218,7 @@ mod tests {
             {"role": "assistant", "tool_calls": [{"id": "a", "function": {"name": "look", "arguments": "{}"}}]},
             {"role": "tool", "tool_call_id": "a", "name": "look", "content": ["before", picture, "after"]},
         ]})));
-        let result = request.unwrap().turns.remove(0).results.remove(0);
+        let result = request.unwrap().turns[0].results[0].clone();
         let rest: Vec<_> = result.rest.iter().map(crate::Content::text).collect();
         assert_eq!((result.text.as_str(), rest), ("before", vec![None, Some("after")]));
     }
@@ -282,7 +282,8 @@ mod tests {
             {"role": "user", "content": "fifth"},
         ]})));
         for wire in WIRES {
-            let body = Dialect::default().body(wire, request.as_ref().unwrap()).to_string();
+            let body = Dialect::default().body(wire, request.as_ref().unwrap()).to_json(0);
+            let body = String::from_utf8(body).unwrap();
             let places = ["first", "second", "third", "fourth", "fifth"].map(|text| body.find(text).unwrap());
             assert!(places.is_sorted() && !body.contains("[tool call"), "{body}");
         }

@@ -25,12 +25,7 @@ pub(super) fn body(request: &VendorRequest<'_>) -> Value {
         |tool| json!({"name": tool.name, "description": tool.description, "input_schema": tool.arguments}),
     );
     let tools: Vec<Value> = tools.collect();
-    let mut messages: Vec<Value> = request.messages.iter().map(|message| message.written(part)).collect();
-    for turn in &request.turns {
-        let results: Vec<Value> = turn.calls.iter().map(tool_result).collect();
-        messages.extend([assistant_message(turn), json!({"role": "user", "content": results})]);
-        messages.extend(turn.later.iter().map(|message| message.written(part)));
-    }
+    let messages: Vec<Value> = request.messages.iter().map(|message| message.written(part)).collect();
     let (thinking, effort) = reasoning(request);
     let format = request.schema.as_deref().map(|schema| json!({"type": "json_schema", "schema": schema}));
     let has_output_config = format.is_some() || effort.is_some();
@@ -102,6 +97,15 @@ fn part(part: &VendorPart<'_>) -> Value {
             ])
         }
     }
+}
+
+pub(super) fn turn(turn: &PastTurn<'_>) -> Vec<Value> {
+    let results = fields([
+        ("role", Some("user".into())),
+        ("content", Some(turn.calls.iter().map(tool_result).collect())),
+    ]);
+    let later = turn.later.iter().map(|message| message.written(part));
+    [assistant_message(turn), results].into_iter().chain(later).collect()
 }
 
 /// The assistant message of a turn: reasoning, text and tool calls.

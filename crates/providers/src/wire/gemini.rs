@@ -38,13 +38,7 @@ pub(super) fn body(request: &VendorRequest<'_>) -> Value {
         json!({"name": tool.name, "description": tool.description, "parametersJsonSchema": tool.arguments})
     });
     let tools: Vec<Value> = tools.collect();
-    let mut contents: Vec<Value> = request.messages.iter().map(opening_message).collect();
-    for turn in &request.turns {
-        let results: Vec<Value> = turn.calls.iter().map(function_response).collect();
-        let message = model_message(turn, request.dialect.has(Change::PlaceholderSignatures));
-        contents.extend([message, json!({"role": "user", "parts": results})]);
-        contents.extend(turn.later.iter().map(opening_message));
-    }
+    let contents: Vec<Value> = request.messages.iter().map(opening_message).collect();
     let system = (!request.system.is_empty()).then(|| json!({"parts": [{"text": request.system}]}));
     fields([
         ("systemInstruction", system),
@@ -94,6 +88,13 @@ fn opening_message(message: &VendorMessage<'_>) -> Value {
     fields([("role", Some(role.into())), ("parts", Some(parts.collect()))])
 }
 
+pub(super) fn turn(turn: &PastTurn<'_>) -> Vec<Value> {
+    let message = model_message(turn, turn.dialect.has(Change::PlaceholderSignatures));
+    let results = turn.calls.iter().map(function_response).collect();
+    let results = fields([("role", Some("user".into())), ("parts", Some(results))]);
+    [message, results].into_iter().chain(turn.later.iter().map(opening_message)).collect()
+}
+
 /// With `signs_all`, the model's own calls get the placeholder too if it has not signed them.
 fn model_message(turn: &PastTurn<'_>, signs_all: bool) -> Value {
     let is_unsigned =
@@ -137,7 +138,7 @@ fn function_response(call: &PastCall<'_>) -> Value {
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Piece {
+pub(super) struct Piece {
     candidates: Option<Vec<Candidate>>,
     prompt_feedback: Option<Feedback>,
     usage_metadata: Option<Usage>,
@@ -227,7 +228,7 @@ impl Call {
     }
 }
 
-fn read_piece(piece: Piece, answer: &mut Answer) {
+pub(super) fn read_piece(piece: Piece, answer: &mut Answer) {
     if let Some(reason) = piece.prompt_feedback.and_then(|feedback| feedback.block_reason) {
         answer.finish_reason = Some(FinishReason::PromptFilter(reason));
     }

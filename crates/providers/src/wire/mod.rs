@@ -12,14 +12,13 @@ mod responses;
 use std::borrow::Cow;
 
 use serde::de::DeserializeOwned;
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value, from_str, json};
 
 use crate::{
     File, Tool,
     answer::{Answer, Counts, count_at},
-    dialect::VendorRequest,
+    dialect::{PastTurn, VendorRequest},
     error,
-    events::Event,
     relay::Parameter,
 };
 
@@ -86,13 +85,34 @@ impl Wire {
         headers
     }
 
-    pub(crate) fn body(self, request: &VendorRequest<'_>) -> Value {
+    /// The body of a request without its turns.
+    pub(crate) fn fields(self, request: &VendorRequest<'_>) -> Value {
         match self {
             Self::OpenAi => openai::body(request),
             Self::Responses => responses::body(request),
             Self::Anthropic => anthropic::body(request),
             Self::Gemini => gemini::body(request),
             Self::Ollama => ollama::body(request),
+        }
+    }
+
+    /// The field of a body that has the list of messages.
+    pub(crate) fn list(self) -> &'static str {
+        match self {
+            Self::OpenAi | Self::Anthropic | Self::Ollama => "messages",
+            Self::Responses => "input",
+            Self::Gemini => "contents",
+        }
+    }
+
+    /// What an earlier turn adds to that list.
+    pub(crate) fn turn(self, turn: &PastTurn<'_>) -> Vec<Value> {
+        match self {
+            Self::OpenAi => openai::turn(turn),
+            Self::Responses => responses::turn(turn),
+            Self::Anthropic => anthropic::turn(turn),
+            Self::Gemini => gemini::turn(turn),
+            Self::Ollama => ollama::turn(turn),
         }
     }
 
@@ -158,16 +178,28 @@ impl Wire {
     }
 
     /// Reads a chunk of a stream.
-    pub(crate) fn read(self, event: &Event, answer: &mut Answer) -> Result<(), serde_json::Error> {
-        if event.data.trim() == "[DONE]" {
-            answer.has_ended = true;
-            return Ok(());
+    pub(crate) fn read(self, name: &str, json: &str, answer: &mut Answer) -> Result<(), serde_json::Error> {
+        match json.trim() {
+            "[DONE]" => answer.has_ended = true,
+            "" => {}
+            text if text.starts_with('{')
+                && !error::may_be_in(text)
+                && self.read_plain(name, json, answer) => {}
+            _ => self.read_value(name, answer.parse(json.as_bytes())?, answer)?,
         }
-        if event.data.trim().is_empty() {
-            return Ok(());
+        Ok(())
+    }
+
+    /// Reads a chunk that has no error straight into its type, which skips the many fields that nobody needs. Returns
+    /// `false`, and leaves the answer as it is, if that takes [`Self::read_value`].
+    fn read_plain(self, name: &str, json: &str, answer: &mut Answer) -> bool {
+        match self {
+            Self::OpenAi => from_str(json).map(|chunk| openai::read(chunk, answer)).is_ok(),
+            Self::Responses => from_str(json).is_ok_and(|delta| responses::read_delta(name, &delta, answer)),
+            Self::Anthropic => from_str(json).map(|piece| anthropic::read(name, piece, answer)).is_ok(),
+            Self::Gemini => from_str(json).map(|piece| gemini::read_piece(piece, answer)).is_ok(),
+            Self::Ollama => from_str(json).map(|line| ollama::read(line, answer)).is_ok(),
         }
-        let data = answer.parse(event.data.as_bytes())?;
-        self.read_value(&event.name, data, answer)
     }
 
     /// Reads a chunk of a stream, or an unstreamed answer. Most vendors use the same format for both.

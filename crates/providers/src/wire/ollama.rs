@@ -14,8 +14,7 @@ use crate::{
 pub(super) fn body(request: &VendorRequest<'_>) -> Value {
     let system = (!request.system.is_empty()).then(|| json!({"role": "system", "content": request.system}));
     let opening = request.messages.iter().map(opening_message);
-    let turns = request.turns.iter().flat_map(turn);
-    let messages: Vec<Value> = system.into_iter().chain(opening).chain(turns).collect();
+    let messages: Vec<Value> = system.into_iter().chain(opening).collect();
     fields([
         ("model", Some(request.model.into())),
         ("messages", Some(messages.into())),
@@ -74,7 +73,7 @@ fn opening_message(message: &VendorMessage<'_>) -> Value {
     ])
 }
 
-fn turn(turn: &PastTurn<'_>) -> Vec<Value> {
+pub(super) fn turn(turn: &PastTurn<'_>) -> Vec<Value> {
     let calls = turn.calls.iter();
     let calls =
         calls.map(|call| json!({"id": call.id, "function": {"name": call.tool, "arguments": call.object()}}));

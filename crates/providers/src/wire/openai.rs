@@ -8,7 +8,7 @@ use super::{add, counts, fields, functions, gemini::PLACEHOLDER_SIGNATURE};
 use crate::{
     Effort,
     answer::{self, Answer, Cutting, FinishReason, add_pieces},
-    dialect::{Change, Dialect, PastCall, PastTurn, VendorMessage, VendorPart, VendorRequest},
+    dialect::{Change, PastCall, PastTurn, VendorPart, VendorRequest},
     relay::Parameter,
 };
 
@@ -17,14 +17,9 @@ const OLLAMA_FINGERPRINT: &str = "fp_ollama";
 
 pub(super) fn body(request: &VendorRequest<'_>) -> Value {
     let system = (!request.system.is_empty()).then(|| json!({"role": "system", "content": request.system}));
-    let message = |message: &VendorMessage<'_>| message.written(part);
-    let opening = request.messages.iter().map(message);
+    let opening = request.messages.iter().map(|message| message.written(part));
+    let messages: Vec<Value> = system.into_iter().chain(opening).collect();
     let dialect = request.dialect;
-    let turns = request
-        .turns
-        .iter()
-        .flat_map(|past| turn(past, dialect).into_iter().chain(past.later.iter().map(message)));
-    let messages: Vec<Value> = system.into_iter().chain(opening).chain(turns).collect();
     let limit = request.max_tokens.map(Value::from);
     let (older, newer) = if dialect.has(Change::NewLimitName) { (None, limit) } else { (limit, None) };
     let format = match request.schema.as_deref() {
@@ -71,8 +66,9 @@ fn part(part: &VendorPart<'_>) -> Value {
     }
 }
 
-/// The messages of a turn: that of the model, and the results of its tool calls.
-fn turn(turn: &PastTurn<'_>, dialect: Dialect) -> Vec<Value> {
+/// The messages of a turn: that of the model, the results of its tool calls, and those that follow.
+pub(super) fn turn(turn: &PastTurn<'_>) -> Vec<Value> {
+    let dialect = turn.dialect;
     // Of the calls of a turn, Gemini signs only the first.
     let is_unsigned = turn.calls.first().is_some_and(|call| call.vendor_data.is_null());
     let call = |call: &PastCall<'_>| {
@@ -100,7 +96,7 @@ fn turn(turn: &PastTurn<'_>, dialect: Dialect) -> Vec<Value> {
     let results = turn.calls.iter();
     let results =
         results.map(|call| json!({"role": "tool", "tool_call_id": call.id, "content": call.result.text()}));
-    [message].into_iter().chain(results).collect()
+    [message].into_iter().chain(results).chain(turn.later.iter().map(|later| later.written(part))).collect()
 }
 
 /// A chunk of a stream, or an unstreamed answer, which has `message` instead of `delta`.
@@ -119,8 +115,8 @@ pub(super) struct Chunk {
 #[derive(Debug, Deserialize)]
 struct Choice {
     index: Option<u64>,
-    delta: Option<Delta>,
-    message: Option<Delta>,
+    delta: Option<Box<Delta>>,
+    message: Option<Box<Delta>>,
     finish_reason: Option<String>,
     /// Some vendors report it here.
     #[serde(default)]
@@ -157,11 +153,23 @@ struct Function {
 }
 
 #[derive(Debug, Deserialize)]
-#[serde(untagged)]
+#[serde(try_from = "Value")]
 enum Content {
     Text(String),
     /// Text among reasoning and other parts.
     Parts(Vec<Value>),
+}
+
+impl TryFrom<Value> for Content {
+    type Error = &'static str;
+
+    fn try_from(content: Value) -> Result<Self, Self::Error> {
+        match content {
+            Value::String(text) => Ok(Self::Text(text)),
+            Value::Array(parts) => Ok(Self::Parts(parts)),
+            _ => Err("expected a text or a list of parts as the content"),
+        }
+    }
 }
 
 /// Appends a piece of reasoning to the item that it continues, or keeps it as a new item.
@@ -266,7 +274,7 @@ pub(super) fn read(chunk: Chunk, answer: &mut Answer) {
     }
     for choice in chunk.choices.into_iter().flatten().filter(|choice| choice.index.unwrap_or(0) == 0) {
         if let Some(delta) = choice.delta.or(choice.message) {
-            read_delta(delta, answer);
+            read_delta(*delta, answer);
         }
         if let Some(reason) = choice.finish_reason.filter(|reason| !reason.is_empty()) {
             answer.finish_reason = Some(FinishReason::parse(&reason));

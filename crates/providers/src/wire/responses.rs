@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::{counts, fields, parse};
 use crate::{
     answer::{Answer, Call, FinishReason},
-    dialect::{Change, PastBlock, PastTurn, VendorMessage, VendorPart, VendorRequest},
+    dialect::{Change, PastBlock, PastTurn, VendorPart, VendorRequest},
     relay::{Parameter, ToolChoice},
 };
 
@@ -25,11 +25,7 @@ pub(super) fn body(request: &VendorRequest<'_>) -> Value {
             "parameters": tool.arguments, "strict": false})
     });
     let tools: Vec<Value> = tools.collect();
-    let message = |message: &VendorMessage<'_>| message.written(part);
-    let opening = request.messages.iter().map(message);
-    let turns =
-        request.turns.iter().flat_map(|past| turn(past).into_iter().chain(past.later.iter().map(message)));
-    let input: Vec<Value> = opening.chain(turns).collect();
+    let input: Vec<Value> = request.messages.iter().map(|message| message.written(part)).collect();
     // The vendor does not store the session, so its reasoning is sent back. Only the vendor can decrypt it.
     let wants_thoughts = !tools.is_empty() && !request.dialect.has(Change::NoEncryptedReasoning);
     let thoughts = wants_thoughts.then(|| json!(["reasoning.encrypted_content"]));
@@ -72,8 +68,8 @@ fn part(part: &VendorPart<'_>) -> Value {
     }
 }
 
-/// The items of a turn: reasoning, text, calls and their results.
-fn turn(turn: &PastTurn<'_>) -> Vec<Value> {
+/// The items of a turn: reasoning, text, calls, their results, and the messages that follow.
+pub(super) fn turn(turn: &PastTurn<'_>) -> Vec<Value> {
     let items = turn.blocks(REASONING).into_iter().map(|block| match block {
         PastBlock::Reasoning(item) => item.clone(),
         PastBlock::Text { text, phase, .. } => fields([
@@ -89,7 +85,7 @@ fn turn(turn: &PastTurn<'_>) -> Vec<Value> {
         .calls
         .iter()
         .map(|call| json!({"type": "function_call_output", "call_id": call.id, "output": call.result.written(part)}));
-    items.chain(results).collect()
+    items.chain(results).chain(turn.later.iter().map(|later| later.written(part))).collect()
 }
 
 #[derive(Debug, Deserialize)]
@@ -126,18 +122,38 @@ struct Part {
     refusal: Option<String>,
 }
 
-/// Reads an event of a stream, or an unstreamed response.
-pub(super) fn read(name: &str, mut data: Value, answer: &mut Answer) -> Result<(), serde_json::Error> {
-    let kind = data.get("type").and_then(Value::as_str).unwrap_or(name).to_owned();
-    let delta = data["delta"].as_str().unwrap_or_default();
-    match kind.as_str() {
-        "response.output_item.added" if data["item"]["type"] == "message" => {
-            answer.begin_text(data["item"]["phase"].as_str());
-        }
+/// An event with more of a text.
+#[derive(Debug, Deserialize)]
+pub(super) struct Delta {
+    #[serde(rename = "type")]
+    kind: Option<String>,
+    delta: String,
+}
+
+/// Returns whether the event is one of those that have nothing but their delta.
+pub(super) fn read_delta(name: &str, Delta { kind, delta }: &Delta, answer: &mut Answer) -> bool {
+    match kind.as_deref().unwrap_or(name) {
         "response.output_text.delta" => answer.add_text(delta),
         "response.refusal.delta" => answer.refusal.push_str(delta),
         "response.reasoning_text.delta" | "response.reasoning_summary_text.delta" => {
             answer.note_reasoning(delta);
+        }
+        // The finished item has the arguments too.
+        "response.function_call_arguments.delta" => {}
+        _ => return false,
+    }
+    true
+}
+
+/// Reads an event of a stream, or an unstreamed response.
+pub(super) fn read(name: &str, mut data: Value, answer: &mut Answer) -> Result<(), serde_json::Error> {
+    if Delta::deserialize(&data).is_ok_and(|delta| read_delta(name, &delta, answer)) {
+        return Ok(());
+    }
+    let kind = data.get("type").and_then(Value::as_str).unwrap_or(name).to_owned();
+    match kind.as_str() {
+        "response.output_item.added" if data["item"]["type"] == "message" => {
+            answer.begin_text(data["item"]["phase"].as_str());
         }
         "response.output_item.done" if data["item"].is_object() => {
             let item = data["item"].take();

@@ -21,7 +21,7 @@ async fn next_turn(vendor: &Vendor, wire: Wire, request: &Request) -> Turn {
 async fn sent_back(wire: Wire, answer: Vec<String>) -> Value {
     let vendor = always(answer).await;
     let turn = next_turn(&vendor, wire, &with_tool()).await;
-    vendor.ask(wire, &Request { turns: vec![turn], ..with_tool() }).await.unwrap();
+    vendor.ask(wire, &Request { turns: vec![turn.into()], ..with_tool() }).await.unwrap();
     conversation(&vendor.seen(1).body)
 }
 
@@ -69,7 +69,7 @@ async fn a_history_with_corrections_only_grows() {
         for correction in ["no such tool", "", "no such argument", ""] {
             request.correction = correction.into();
             let turn = next_turn(&vendor, wire, &request).await;
-            request.turns.push(turn);
+            request.turns.push(turn.into());
         }
         let messages = |body: &Value| {
             ["messages", "input", "contents"].iter().find_map(|name| body[name].as_array().cloned())
@@ -115,7 +115,7 @@ async fn every_call_has_an_id_of_its_own_whatever_the_vendor_sent() {
         };
         let vendor = always(vec![answer.to_string()]).await;
         let turn = next_turn(&vendor, wire, &with_tool()).await;
-        vendor.ask(wire, &Request { turns: vec![turn.clone(), turn], ..with_tool() }).await.unwrap();
+        vendor.ask(wire, &Request { turns: vec![turn.into(); 2], ..with_tool() }).await.unwrap();
         let (back, mut found) = (conversation(&vendor.seen(1).body), Vec::new());
         ids(&back, &mut found);
         let distinct: HashSet<_> = found.iter().filter(|id| !id.is_empty()).collect();
@@ -129,7 +129,7 @@ async fn a_turn_that_release_0_3_stored_is_sent_back() {
         "by":"anthropic  acme::coder-max","besides":{"thoughts":[{"type":"thinking","thinking":"hm","signature":"x1"}]}}"#;
     let turn = Turn { results: results(), ..serde_json::from_str(stored).unwrap() };
     let vendor = always(published(Wire::Anthropic)).await;
-    vendor.ask(Wire::Anthropic, &Request { turns: vec![turn], ..with_tool() }).await.unwrap();
+    vendor.ask(Wire::Anthropic, &Request { turns: vec![turn.into()], ..with_tool() }).await.unwrap();
     let expected = json!([{"type": "thinking", "thinking": "hm", "signature": "x1"}, {"type": "text", "text": "Let me see."},
         {"type": "tool_use", "id": "a", "name": "orders", "input": {}}]);
     assert_eq!(conversation(&vendor.seen(0).body)[0]["content"], expected);

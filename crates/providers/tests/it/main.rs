@@ -6,6 +6,7 @@ mod answers;
 mod batches;
 mod charges;
 mod circuits;
+mod deltas;
 mod halves;
 mod history;
 mod messages;

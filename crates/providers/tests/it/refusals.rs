@@ -104,7 +104,7 @@ async fn tool_loops_go_on_with_models_that_insist_on_their_reasoning() {
     let own =
         always(tools::published(Wire::Anthropic)).await.ask(Wire::Anthropic, &with_tool()).await.unwrap();
     let turn = Turn { results: results(), ..own.tool_calls.unwrap() };
-    let next = Request { turns: vec![turn], ..with_tool() };
+    let next = Request { turns: vec![turn.into()], ..with_tool() };
     type Refuses = fn(&Value) -> bool;
     let refusals: [(Wire, &str, Refuses, &str); 5] = [
         (

@@ -25,7 +25,7 @@ fn with_pictures(pictures: &[&str]) -> Request {
             vendor_data: Value::Null,
         };
         let result = ToolResult { text: "before".into(), rest, failed: false };
-        Turn { calls: vec![call], results: vec![result], ..Turn::default() }
+        Turn { calls: vec![call], results: vec![result], ..Turn::default() }.into()
     };
     Request { turns: pictures.iter().map(turn).collect(), ..with_tool() }
 }

@@ -187,7 +187,7 @@ async fn tool_calls_round_trip_in_every_wire_format() {
         // Turns are stored as JSON and must survive it.
         turn = serde_json::from_value(serde_json::to_value(&turn).unwrap()).unwrap();
         turn.results = results();
-        let next = Request { turns: vec![turn], ..with_tool() };
+        let next = Request { turns: vec![turn.into()], ..with_tool() };
         vendor.ask(wire, &next).await.unwrap();
         assert_eq!(conversation(&vendor.seen(1).body), expected_messages(wire), "{wire:?}");
     }
@@ -211,7 +211,7 @@ async fn turns_of_another_vendor_are_sent_without_its_reasoning() {
         ..Turn::default()
     };
     let correction = "it is not JSON";
-    let next = Request { turns: vec![turn], correction: correction.into(), json: true, ..with_tool() };
+    let next = Request { turns: vec![turn.into()], correction: correction.into(), json: true, ..with_tool() };
     for wire in WIRES {
         let vendor = always(published(wire)).await;
         vendor.ask(wire, &next).await.unwrap();
