@@ -1,20 +1,14 @@
 //! What the notes in a call's record tell of its request. The record has no other trace of what was sent.
 
 use machine::Call;
-use providers::{CallError, NO_STREAM_NOTE, PROBE_NOTE};
+use providers::{CallError, LIMIT_RENAMED_NOTE, NO_STREAM_NOTE, PROBE_NOTE, SUMMARY_NOTE, TRIMMED_NOTE_END};
 
-/// The note of a call that writes the summary of a conversation.
-const SUMMARY: &str = "this call summarizes the exchanges that are left out";
-/// How the note of a call ends that lacks the first exchanges of its conversation.
-const TRIMMED: &str = " exchanges are left out";
-/// The only note that names the token limit, and leaves its value alone.
-const LIMIT_RENAMED: &str = "max_tokens was refused, and sent as max_completion_tokens";
 /// Followed by the limit that was sent.
 const LIMIT_LOWERED: &str = "max_tokens was refused, and lowered to ";
 
 /// Whether a call has sent the step's request, and not a trivial one or that for a summary.
 pub(crate) fn has_request(call: &Call) -> bool {
-    !call.adjustments.iter().any(|note| note == PROBE_NOTE || note == SUMMARY)
+    !call.adjustments.iter().any(|note| note == PROBE_NOTE || note == SUMMARY_NOTE)
 }
 
 /// Whether a call has a note for each change of its request. One that was never made, or was cut off, has not.
@@ -31,7 +25,7 @@ pub(super) fn is_streamed(call: &Call) -> bool {
 }
 
 pub(super) fn is_compacted(call: &Call) -> bool {
-    call.adjustments.iter().any(|note| note.ends_with(TRIMMED))
+    call.adjustments.iter().any(|note| note.ends_with(TRIMMED_NOTE_END))
 }
 
 /// Whether a note names a setting. Whatever it says, the value that was sent is then unknown.
@@ -42,7 +36,7 @@ pub(super) fn mention(call: &Call, setting: &str) -> bool {
 /// The token limit that was sent, if a step has `asked` for this one.
 pub(super) fn max_tokens(call: &Call, asked: Option<u32>) -> Option<u32> {
     let mut notes = call.adjustments.iter();
-    match notes.find(|note| note.contains("max_tokens") && note.as_str() != LIMIT_RENAMED) {
+    match notes.find(|note| note.contains("max_tokens") && note.as_str() != LIMIT_RENAMED_NOTE) {
         Some(note) => note.strip_prefix(LIMIT_LOWERED)?.parse().ok(),
         None => asked,
     }
