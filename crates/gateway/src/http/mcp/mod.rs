@@ -91,13 +91,17 @@ fn read(body: Body) -> Result<((Value, Message), Option<Payload>), Error> {
 /// `value` is the large value of a call, for which the message has a placeholder.
 async fn answer(exchange: Exchange, message: Message, value: Option<Payload>) -> Result<Response, Error> {
     let accepted = |()| StatusCode::ACCEPTED.into_response();
+    // Only requests have replies, so the status has to tell of any other message.
+    let refused = |error: Error| error.with_status(StatusCode::BAD_REQUEST);
     let (method, params) = match message {
         Message::Request(method, params) => (method, params),
         Message::Notification(method, params) if method == "notifications/cancelled" => {
-            return exchange.cancel_call(&params["requestId"]).await.map(accepted);
+            return exchange.cancel_call(&params["requestId"]).await.map(accepted).map_err(refused);
         }
         Message::Notification(..) => return Ok(accepted(())),
-        Message::Response(result) => return exchange.take_response(&result).await.map(accepted),
+        Message::Response(result) => {
+            return exchange.take_response(&result).await.map(accepted).map_err(refused);
+        }
     };
     let result = match (method.as_str(), exchange.client.is_stateless) {
         ("initialize", false) => {

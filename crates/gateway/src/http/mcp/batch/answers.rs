@@ -43,12 +43,7 @@ pub(super) async fn join(mut answers: BoxStream<'static, Answer>) -> Response {
         }
     }
     if replies.is_empty() {
-        let Some(mut refusal) = refusal else { return StatusCode::ACCEPTED.into_response() };
-        // Without replies, only the status can tell the client.
-        if refusal.status().is_success() {
-            *refusal.status_mut() = StatusCode::BAD_REQUEST;
-        }
-        return refusal;
+        return refusal.unwrap_or_else(|| StatusCode::ACCEPTED.into_response());
     }
     replies.sort_by_key(|(place, _)| *place);
     let replies: Vec<String> = replies.into_iter().map(|(_, reply)| reply).collect();
