@@ -7,10 +7,12 @@ use std::{
     sync::{Mutex, MutexGuard, OnceLock, PoisonError},
 };
 
+use evaluator::{Caller, EvalRequest, Evaluator};
 use rustix::process::Pid;
 use sdk::worker::{Failure, Task};
 use serde_json::Value;
-use tools::mcp::Connection;
+use tools::mcp::{Connection, Unchecked};
+use workflow::evaluate;
 
 use crate::{
     limits::{Confinement, Limiter, Limits},
@@ -25,6 +27,8 @@ pub(super) struct McpServers {
     command: Vec<String>,
     commands: Commands,
     limiter: Limiter,
+    /// A schema may take any time and memory, so it is applied in another process.
+    evaluator: Evaluator,
     /// `None` once the worker stops.
     idle: Mutex<Option<Vec<Server>>>,
 }
@@ -36,9 +40,15 @@ struct Server {
     confinement: Confinement,
 }
 
+enum Reply {
+    Result(Unchecked),
+    List(Value),
+}
+
 impl McpServers {
     pub(super) fn new(command: Vec<String>, commands: Commands, limiter: Limiter) -> Self {
-        Self { command, commands, limiter, idle: Mutex::new(Some(Vec::new())) }
+        let evaluator = Evaluator::new(evaluator::Options::of_this_program(evaluator::Limits::DEFAULT));
+        Self { command, commands, limiter, evaluator, idle: Mutex::new(Some(Vec::new())) }
     }
 
     /// Does a task whose input is `{"list": true}`, or `{"tool": NAME, "arguments": {…}}`.
@@ -58,15 +68,34 @@ impl McpServers {
         let Server { connection, group, confinement, .. } = &mut server;
         let request = async {
             match &tool {
-                Some(tool) => connection.call(tool, arguments, &task.idempotency_key).await,
-                None => connection.list().await.map(|list| Value::clone(&list)),
+                Some(tool) => {
+                    connection.call(tool, arguments, &task.idempotency_key).await.map(Reply::Result)
+                }
+                None => connection.list().await.map(|list| Reply::List(Value::clone(&list))),
             }
         };
         let result = confinement.enforce(group, Box::pin(request)).await?;
         if !result.as_ref().is_err_and(|error| error.is_transient) {
             self.keep(server);
         }
-        result.map_err(failure)
+        match result.map_err(failure)? {
+            Reply::Result(result) => {
+                Ok(Box::pin(result.checked(|schema, json| self.mismatch(schema, json))).await)
+            }
+            Reply::List(list) => Ok(list),
+        }
+    }
+
+    /// Why structured content does not match its `outputSchema`. A schema that cannot be used checks nothing.
+    async fn mismatch(&self, schema: Value, json: String) -> Option<String> {
+        match self
+            .evaluator
+            .evaluate(Caller::request(""), &EvalRequest::Schema(schema), json.as_bytes())
+            .await
+        {
+            Err(evaluator::Error::Text(evaluate::Error::Mismatch(reason))) => Some(reason),
+            Ok(_) | Err(_) => None,
+        }
     }
 
     /// Ends the servers that have no task, and each further one after its task.

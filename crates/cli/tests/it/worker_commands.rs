@@ -22,9 +22,10 @@ for request in map(json.loads, sys.stdin):
     number = request.get("params", {}).get("arguments", {}).get("number")
     output = {"number": json.loads(number)} if number else dict(os.environ)
     server = {"name": "s", "version": "1"}
+    schema = {"properties": {"number": {"not": {"const": 13}}}}
     result = {
         "initialize": {"protocolVersion": "2025-11-25", "capabilities": {}, "serverInfo": server},
-        "tools/list": {"tools": [{"name": "show", "inputSchema": {"type": "object"}}]},
+        "tools/list": {"tools": [{"name": "show", "inputSchema": {"type": "object"}, "outputSchema": schema}]},
         "tools/call": {"content": [{"type": "text", "text": json.dumps(output)}], "structuredContent": output},
     }.get(request["method"])
     answer = {"result": result} if result else {"error": {"code": -32601, "message": "no such method"}}
@@ -105,4 +106,16 @@ async fn no_integer_of_a_command_or_an_mcp_server_is_rounded() {
             }
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_worker_holds_results_against_the_output_schema_of_their_tool() {
+    let node = Fixture::start("").await;
+    let options = ["--endpoints", &format!("http://{}", node.grpc), "--queue", "server", "--mcp"];
+    let _server = WorkerProcess::with_options(&options, &["python3", "-c", PROGRAM, "mcp"]);
+    let fitting = run(&node, "server", true, &json!({"number": "12"})).await;
+    assert_eq!(fitting["output"], json!({"number": 12}), "{fitting}");
+    let missing = run(&node, "server", true, &json!({"number": "13"})).await;
+    assert_eq!(missing["output"]["number"], 13, "{missing}");
+    assert!(missing["output"]["_mismatch"].as_str().unwrap().starts_with("at /number: "), "{missing}");
 }

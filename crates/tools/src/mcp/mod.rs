@@ -40,7 +40,10 @@ use self::{
     errors::{REFUSED, UNAVAILABLE},
     output::Output,
 };
-pub use self::{list::describe, output::Audience};
+pub use self::{
+    list::describe,
+    output::{Audience, Unchecked},
+};
 use crate::error::Error;
 
 /// Time limit of `server/discover` for a server that has just answered.
@@ -198,14 +201,19 @@ impl Connection {
         }
     }
 
-    /// Calls a tool, and returns its result as the output of a step.
+    /// Calls a tool.
     ///
     /// # Errors
     ///
     /// The server does not answer, has no such tool, or reports that the tool has failed.
-    pub async fn call(&self, tool: &str, arguments: Value, idempotency_key: &str) -> Result<Value, Error> {
-        let (result, _) = self.call_with_ticket(tool, arguments, idempotency_key, None).await?;
-        Ok(Output::read(result)?.into_value(Audience::Workflow, None))
+    pub async fn call(
+        &self,
+        tool: &str,
+        arguments: Value,
+        idempotency_key: &str,
+    ) -> Result<Unchecked, Error> {
+        let (result, schema) = self.call_with_ticket(tool, arguments, idempotency_key, None).await?;
+        Ok(Unchecked { output: Output::read(result)?, schema })
     }
 
     /// Returns the `CallToolResult`, and the tool's `outputSchema` if it has one. The ticket tells the transport over

@@ -30,6 +30,27 @@ pub enum Audience {
     Model,
 }
 
+/// The result of a tool that has succeeded, before it is held against the tool's `outputSchema`.
+pub struct Unchecked {
+    pub(super) output: Output,
+    pub(super) schema: Option<Value>,
+}
+
+impl Unchecked {
+    /// The output of a step. `check` gets the schema and the JSON of the structured content, and returns why they do
+    /// not match.
+    pub async fn checked<Checked: Future<Output = Option<String>>>(
+        self,
+        check: impl FnOnce(Value, String) -> Checked,
+    ) -> Value {
+        let mismatch = match self.schema {
+            Some(schema) => check(schema, self.output.structured.to_string()).await,
+            None => None,
+        };
+        self.output.into_value(Audience::Workflow, mismatch.as_deref())
+    }
+}
+
 /// The result of a tool that has succeeded.
 pub(crate) struct Output {
     /// Null if there is none.
