@@ -14,6 +14,7 @@ const DEPTH_MAX = 2_000;
 const INTEGER_MIN = -(2n ** 63n);
 const INTEGER_MAX = 2n ** 64n - 1n;
 const PATH_LENGTH_MAX = 200;
+const PLAIN_LENGTH_MAX = 32;
 
 /** A value of the user's, whose type only they know. */
 // biome-ignore lint/suspicious/noExplicitAny: as for `JSON.parse`
@@ -181,6 +182,7 @@ class Writer {
   }
 
   #string(value: string): string {
+    if (isPlainText(value)) return `"${value}"`;
     if (!value.isWellFormed()) this.#refuse("has half of a surrogate pair", "use `toWellFormed()`");
     return JSON.stringify(value);
   }
@@ -267,6 +269,17 @@ class Writer {
       .slice(0, PATH_LENGTH_MAX);
     throw new TypeError(`${this.#what} is not JSON: ${path ? `$${path}` : "it"} ${problem}; ${remedy}`);
   }
+}
+
+/** Whether a text is short and needs no escapes. To look takes less than to call `JSON.stringify`. */
+function isPlainText(text: string): boolean {
+  if (text.length > PLAIN_LENGTH_MAX) return false;
+  const [space, quote, backslash, firstSurrogate] = [32, 34, 92, 0xd800];
+  for (let at = 0; at < text.length; at++) {
+    const code = text.charCodeAt(at);
+    if (code < space || code === quote || code === backslash || code >= firstSurrogate) return false;
+  }
+  return true;
 }
 
 /** As in `JSON.stringify`, these are never asked for `toJSON`. */

@@ -8,6 +8,7 @@ import { test } from "node:test";
 import { setTimeout as pause } from "node:timers/promises";
 import { runHandler } from "orchestra-sdk/testing";
 import { method } from "../dist/connection.js";
+import { stringify } from "../dist/json.js";
 import { Outbox } from "../dist/outbox.js";
 import { Requests } from "../dist/requests.js";
 import { batches } from "../dist/results.js";
@@ -100,4 +101,11 @@ test("a result comes after the calls that were made in one go with its own", asy
     return Promise.all([twice(), task.run("a", () => pause(5, 3))]);
   };
   assert.deepEqual((await simulate(handler)).output, [[1, 2], 3]);
+});
+
+test("a short text is written as JSON.stringify does, whatever its characters", () => {
+  for (const code of [...Array(0x100).keys(), 0x2028, 0xd7ff, 0xe000, 0xffff, 0x1f600]) {
+    const text = `a${String.fromCodePoint(code)}`;
+    assert.equal(stringify({ [text]: text }, "it"), JSON.stringify({ [text]: text }));
+  }
 });
