@@ -55,6 +55,8 @@ async fn start_twice(post: impl Fn() -> RequestBuilder, count: usize) -> Vec<Str
     let started = sessions(&replies(keyed(), &starts(0..count)).await);
     assert_eq!(started.iter().collect::<std::collections::BTreeSet<_>>().len(), count, "{started:?}");
     assert_eq!(sessions(&replies(keyed(), &starts(100..100 + count)).await), started);
+    let shorter = json!([notification(), starts(0..1)[0]]);
+    assert_eq!(sessions(&replies(keyed(), &shorter).await), started[..1]);
     started
 }
 

@@ -86,8 +86,10 @@ impl Batch {
                 }
             };
             let mut request = Request::from_parts(head.clone(), Body::from(text));
-            if let Some(key) = &key {
-                request.headers_mut().insert("idempotency-key", message_key(key, place));
+            // The first request keeps the key, as if it had come alone.
+            let earlier = batch.messages.iter().filter(|(_, id, _)| id.is_some()).count();
+            if let Some(key) = key.as_ref().filter(|_| earlier > 0) {
+                request.headers_mut().insert("idempotency-key", message_key(key, earlier));
             }
             batch.messages.push((place, id, request));
         }
@@ -151,9 +153,9 @@ fn find_id(object: &[u8]) -> Value {
     id.and_then(|id| serde_json::from_slice(id).ok()).unwrap_or_default()
 }
 
-/// The idempotency key of a message. It follows from the place, because a repeated request has another id.
-fn message_key(batch_key: &str, place: usize) -> HeaderValue {
-    let key = format!("mcp-{:032x}", machine::hash(&[batch_key, &place.to_string()]));
+/// The idempotency key of a message. It follows from the number of requests before it: a repetition has another id.
+fn message_key(batch_key: &str, earlier: usize) -> HeaderValue {
+    let key = format!("mcp-{:032x}", machine::hash(&[batch_key, &earlier.to_string()]));
     HeaderValue::try_from(key).expect("a header may have letters, digits and hyphens")
 }
 
