@@ -134,11 +134,13 @@ fn with_field(structured: Value, name: &str, text: String) -> Value {
         Value::Object(fields) => fields,
         other => Map::from_iter([("result".to_owned(), other)]),
     };
+    // A model that reads the output of a worker does not see the end of a long one.
+    let is_first = name == MISMATCH;
     let mut name = name.to_owned();
     while fields.contains_key(&name) {
         name.insert(0, '_');
     }
-    fields.insert(name, Value::String(text));
+    fields.shift_insert(if is_first { 0 } else { fields.len() }, name, Value::String(text));
     Value::Object(fields)
 }
 
@@ -263,6 +265,15 @@ mod tests {
             });
             assert_eq!(outputs, [for_workflow, for_model]);
         }
+    }
+
+    #[test]
+    fn a_mismatch_precedes_the_fields_of_its_object() {
+        let output = Output::read(json!({"structuredContent": {"n": 1}})).unwrap();
+        assert_eq!(
+            output.into_value(Audience::Workflow, Some("no")).to_string(),
+            r#"{"_mismatch":"no","n":1}"#
+        );
     }
 
     #[test]
