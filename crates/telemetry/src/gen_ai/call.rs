@@ -82,6 +82,10 @@ impl<'a> ModelCall<'a> {
         if matches!(self.request, Request::Relayed) && self.call.failure.is_none() {
             return relayed_finish_reason(self.outcome?);
         }
+        // An answer that the node has rejected may have been a text, or calls of tools.
+        if matches!(self.outcome, Some(EventData::StepFailed { .. })) && self.call.failure.is_none() {
+            return None;
+        }
         Some(finish_reason(self.call, matches!(self.outcome, Some(EventData::ToolsCalled { .. }))))
     }
 

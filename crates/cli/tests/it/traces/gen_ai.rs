@@ -208,3 +208,14 @@ async fn a_session_has_the_description_of_its_workflow() {
     });
     assert_eq!(description.await.unwrap(), "Counts.");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rejected_call_of_a_tool_is_not_reported_as_a_stop() {
+    let node = TracedNode::start(&["openai"], completion).await;
+    let tools = json!([{"name": "other", "description": "d", "task": {"queue": "q"}}]);
+    let mut workflow = with_agent(&json!({"role": "r", "prompt": "Hi", "tools": tools}));
+    workflow["steps"][0]["retry"] = json!({"max_attempts": 1});
+    let (session, spans) = node.run(&workflow, Value::Null).await;
+    assert_eq!(values(&session, &["error.type"]), json!(["malformed_output"]));
+    assert_eq!(values(model_calls(&spans)[0], &["gen_ai.response.finish_reasons"]), json!([null]));
+}
