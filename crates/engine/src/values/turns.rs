@@ -29,7 +29,7 @@ const CACHE_BYTES: u64 = 128 << 20;
 const CONVERSATIONS_EXPECTED: usize = 32;
 /// The part of the cache that keeps entries until others are used repeatedly. It may fill up with agents that have
 /// failed, and running ones then have only the rest. It must have room for the longest conversation.
-const CACHE_HOT_SHARE: f64 = 0.52;
+const CACHE_HOT_SHARE: f64 = 0.54;
 /// Number of turns that are read without leaving the thread's other tasks to another one.
 const INLINE_TURNS_MAX: usize = 8;
 
