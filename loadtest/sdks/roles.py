@@ -10,6 +10,7 @@ import secrets
 import sys
 import time
 from collections.abc import Awaitable, Callable
+from typing import Any
 from urllib.parse import urlsplit
 
 Call = Callable[[str], Awaitable[object]]
@@ -23,7 +24,8 @@ def plain_echo(value: str) -> str:
     return value
 
 
-echo = {"async": async_echo, "def": plain_echo}[sys.argv[1]]
+ECHOES: dict[str, Callable[[str], Any]] = {"async": async_echo, "def": plain_echo}
+echo = ECHOES[sys.argv[1]]
 
 
 async def serve_orchestra(url: str) -> None:
